@@ -162,6 +162,7 @@ capabilities! {
     OwnSessions: 5, Awaited, "keep its own sessions independent of your settings, rights and triggers", [];
     AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
     WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
+    SiteDeparture: 5, Awaited, "leave its group when `site` is removed", [];
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
     VanishedSecrets: 5, Awaited, "keep former backup keys, and change parameters while `hbaSecret` is missing", [];
 }

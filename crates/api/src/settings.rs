@@ -123,6 +123,9 @@ pub struct MemberSettings {
     /// `spec.site`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site: Option<Box<crate::site::Site>>,
+    /// Set while `site` has left the spec, but the cluster has not left its group yet.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site_removal: Option<crate::site::SiteRemoval>,
     /// The request that changes which site is active.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub site_order: Option<crate::site::SiteOrder>,

@@ -52,6 +52,14 @@ impl Site {
     }
 }
 
+/// Tells the members that `spec.site` was removed, and that they keep it only to look for a successor.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct SiteRemoval {
+    /// The object stores that the spec still lists. The settings also keep those that it has dropped.
+    pub remaining_repositories: Vec<String>,
+}
+
 /// A request that the operator passes on to the members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", rename_all_fields = "camelCase", tag = "kind")]

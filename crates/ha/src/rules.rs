@@ -159,6 +159,8 @@ pub enum Rule {
     ReplacedSiteStops,
     /// A new life lists the group before it leads (§13).
     ListBeforeLeading,
+    /// A site whose `spec.site` is removed heeds the group until a leader has found no successor (§13).
+    ListBeforeLeaving,
     /// A copy with WAL beyond the fork receives no WAL of the new tenure (§13).
     StrandedGetsNoWal,
     /// After a switchover, only a copy that ends at the notice's position takes over (§13).

@@ -3,11 +3,13 @@
 //! A *site* is a cluster with its own record. Two sites share one database, and tell each other who may
 //! write through *notices* in object storage.
 
+mod departure;
 mod progress;
 mod record;
 mod tenure;
 mod view;
 
+pub use departure::Departure;
 pub use progress::{FormerTenure, Rescued, SiteProgress, Takeover};
 pub use record::{SiteAnswer, SitePromise, SiteRecord, SiteRefusal};
 pub use tenure::{Ancestor, EndNotice, Notices, StartNotice, Tenure};

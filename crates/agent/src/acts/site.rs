@@ -14,6 +14,7 @@ mod restore;
 mod status;
 mod switchover;
 mod tenure;
+mod view;
 
 use std::sync::Arc;
 
@@ -148,6 +149,7 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
         name: spec.name.clone(),
         major: u16::try_from(wanted.version).unwrap_or_default(),
         creates_data: spec.creates_data,
+        departure: wanted.site_removal.as_ref().map(|it| view::departure(it, &facts.group, record)),
         is_supported: wanted.oldest_agent.supports(Capability::Sites),
         request: request.map(|(epoch, kind)| SiteRequest { epoch: Epoch(epoch), kind }),
         group: record.filter(|_| is_same_group).map(|record| facts.group.view(record)).unwrap_or_default(),

@@ -5,6 +5,7 @@
 //! restorable (D2).
 
 mod copy;
+mod departure;
 mod first_tenure;
 mod replacement;
 mod resignation;
@@ -28,6 +29,8 @@ pub(super) use takeover::{fork_anew_if_short, lacks_fork};
 pub(crate) struct SiteMemory {
     /// This life has led, or has heard a serving leader.
     has_seen_leader: bool,
+    /// When this member, as the leader, first saw that `spec.site` was removed.
+    departing_since: Option<Instant>,
     /// The last request that this member has worked on, and since when.
     request: Option<(SiteRequest, Instant)>,
     stranded_since: Option<Instant>,
@@ -37,6 +40,7 @@ pub(crate) struct SiteMemory {
 pub(super) fn overrides_role(ctx: &mut DecisionContext<'_>) -> bool {
     ctx.memory.site.has_seen_leader |=
         ctx.names_this_life() || ctx.fresh_peers().any(|said| said.condition == Condition::Leading);
+    departure::forget_withdrawn_removal(ctx);
     let Some(site) = ctx.record().site.as_deref() else { return false };
     if ctx.record().is_standby_site() {
         standby_site::follow(ctx, site);
@@ -60,6 +64,7 @@ pub(super) fn lead(ctx: &mut DecisionContext<'_>, primary: &Primary) {
             amend(ctx, ctx.epoch(), |site| site.progress = served);
         }
         switchover::prepare(ctx);
+        departure::leave_or_return(ctx, site);
     }
 }
 

@@ -2,6 +2,7 @@
 //! electorate.
 
 mod attach;
+mod departure;
 mod fence_token;
 mod fixtures;
 mod lease;

@@ -15,6 +15,9 @@ pub struct SiteRecord {
     pub group: Option<String>,
     #[serde(flatten)]
     pub progress: SiteProgress,
+    /// A serving leader found no successor after `spec.site` was removed, so nobody need read the stores.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_left: bool,
     /// What became of the last request. No decision of a member depends on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer: Option<SiteAnswer>,
@@ -22,7 +25,7 @@ pub struct SiteRecord {
 
 impl From<Notices> for SiteRecord {
     fn from(notices: Notices) -> Self {
-        Self { notices, group: None, progress: SiteProgress::Joined, answer: None }
+        Self { notices, group: None, progress: SiteProgress::Joined, has_left: false, answer: None }
     }
 }
 

@@ -29,6 +29,7 @@ pub struct SiteView {
     pub name: String,
     pub major: u16,
     pub creates_data: bool,
+    pub departure: Option<super::Departure>,
     /// Whether all agents know the rules for sites.
     pub is_supported: bool,
     pub request: Option<SiteRequest>,

@@ -63,6 +63,7 @@ pub fn member_settings(
         report_usage: false,
         extension_images_pending: false,
         site: spec.site.clone(),
+        site_removal: None,
         site_order: None,
         durability: DurabilitySettings {
             mode: spec.durability.mode,

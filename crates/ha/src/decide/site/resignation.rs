@@ -2,19 +2,21 @@
 
 use std::time::Duration;
 
+use super::departure::heeded_site;
 use super::{copy, has_passed};
 use crate::decide::context::DecisionContext;
 use crate::decide::standby::stop_for_termination;
 use crate::site::{FormerTenure, Notices, SiteRecord, SiteStep};
 use crate::{Awaited, Phase, Postgres, Purpose, Record, Rule, ServerAction};
 
-const LISTING_PATIENCE: Duration = Duration::from_secs(60);
-/// After a short absence a promotion of the partner is unlikely, and a broken store must hardly delay a restart.
+/// How long a silent store is awaited, since it may hold the notice of a successor.
+pub(super) const LISTING_PATIENCE: Duration = Duration::from_secs(60);
+/// After a short absence a successor is unlikely, and a broken store must hardly delay a restart.
 const SHORT_LISTING_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Whether this life must not lead yet, because the partner may have been promoted while the site was down.
 pub(in crate::decide) fn awaits_listing(ctx: &mut DecisionContext<'_>) -> bool {
-    let Some(site) = ctx.view.site.as_deref().filter(|_| ctx.record().site.is_some()) else { return false };
+    let Some(site) = heeded_site(ctx).filter(|_| ctx.record().site.is_some()) else { return false };
     let patience = if site.served_lately { SHORT_LISTING_PATIENCE } else { LISTING_PATIENCE };
     let is_informed = ctx.memory.site.has_seen_leader || site.group.all_listed_at.is_some();
     let due = ctx.memory.first_decision_at.unwrap_or(ctx.now).after(patience);
@@ -29,7 +31,7 @@ pub(in crate::decide) fn awaits_listing(ctx: &mut DecisionContext<'_>) -> bool {
 pub(super) fn newer_notices<'a>(ctx: &DecisionContext<'a>, site: &SiteRecord) -> Option<&'a Notices> {
     let view = ctx.view;
     let heard = view.peers.values().filter_map(|peer| peer.announcement.site.replaced_by.as_deref());
-    let read = view.site.as_ref().and_then(|it| it.group.newest.as_ref());
+    let read = heeded_site(ctx).and_then(|it| it.group.newest.as_ref());
     heard
         .chain(read)
         .chain(view.promise.site.replaced_by.as_deref())
@@ -37,7 +39,8 @@ pub(super) fn newer_notices<'a>(ctx: &DecisionContext<'a>, site: &SiteRecord) ->
         .max_by_key(|it| it.rank())
 }
 
-/// Only the swap needs the API server.
+/// Stops and seals this member if its site has a successor, and returns whether it has. Only the swap needs
+/// the API server, so a site whose control plane is down stops writing too.
 pub(super) fn resigns(ctx: &mut DecisionContext<'_>, site: &SiteRecord) -> bool {
     let Some(newer) = newer_notices(ctx, site).filter(|_| ctx.holds(Rule::ReplacedSiteStops)) else {
         return false;
@@ -59,6 +62,7 @@ pub(super) fn resigns(ctx: &mut DecisionContext<'_>, site: &SiteRecord) -> bool 
     true
 }
 
+/// The record that ends a tenure. It names the last leader, whose commits may need a rescue.
 pub(super) fn standby_record(active: &Record, site: SiteRecord, notices: Notices) -> Record {
     let former = active
         .leader
@@ -74,7 +78,12 @@ pub(super) fn standby_record(active: &Record, site: SiteRecord, notices: Notices
         lease_millis: None,
         written: None,
         upgrade: None,
-        site: Some(Box::new(SiteRecord { notices, progress: site.progress.resigned(former), ..site })),
+        site: Some(Box::new(SiteRecord {
+            notices,
+            progress: site.progress.resigned(former),
+            has_left: false,
+            ..site
+        })),
         ..active.clone()
     }
 }
