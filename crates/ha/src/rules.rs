@@ -169,6 +169,12 @@ pub enum Rule {
     WinnerHasFork,
     /// A stranded copy stays until its commits are restorable (§13).
     RescueBeforeRestore,
+    /// A promotion first restores a backup that gets further than the copy can (§13).
+    RestoreBeforePromotion,
+    /// The timer for a silent store does not end a promotion's wait for a store that delivers (§13).
+    DrainEachStore,
+    /// Without `--stop-partner`, a store that cannot be read refuses a promotion (§13).
+    UnreadStoreRefuses,
 
     // The rules of the generic Lease election:
     /// The holder's deadline counts from when a request is sent, not from the response.

@@ -139,7 +139,7 @@ impl Announcement {
             system_identifier: announced_system(&view.promise),
             upgrade: view.upgrade.news(),
             volume: decision.volume,
-            site: crate::decide::site_news(view, decision.site.state),
+            site: crate::decide::site_news(view, &decision.site),
             // The protocol does not use the remaining fields. `with_server_details` fills them in.
             pending_restart: None,
             observed_generation: None,

@@ -5,12 +5,17 @@
 
 mod departure;
 mod progress;
+mod promotion;
 mod record;
 mod tenure;
 mod view;
 
 pub use departure::Departure;
 pub use progress::{FormerTenure, Rescued, SiteProgress, Takeover};
+pub use promotion::{
+    CatchUp, CatchUpNews, CatchUpOrder, CatchUpStep, PromotionFigures, PromotionOutcome, Shortfall, Staging,
+    StoreOffer,
+};
 pub use record::{SiteAnswer, SitePromise, SiteRecord, SiteRefusal};
 pub use tenure::{Ancestor, EndNotice, Notices, StartNotice, Tenure};
 pub use view::{

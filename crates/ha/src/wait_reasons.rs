@@ -107,7 +107,7 @@ impl Awaited {
             Self::RestoreTurn => {
                 "it cannot follow the active site, and is restored anew after another member"
             }
-            Self::Takeover => "its site is about to take over",
+            Self::Takeover => "its site takes over once a member has all that is archived; see status.site",
             Self::ActiveSite => "delayed standbys rest while their site is the standby site",
             Self::Promotion => "it is being promoted to primary",
             Self::EndOfPod => "its pod is terminating",

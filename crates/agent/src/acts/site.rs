@@ -153,6 +153,10 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
         is_supported: wanted.oldest_agent.supports(Capability::Sites),
         request: request.map(|(epoch, kind)| SiteRequest { epoch: Epoch(epoch), kind }),
         group: record.filter(|_| is_same_group).map(|record| facts.group.view(record)).unwrap_or_default(),
+        // This agent does not survey the stores yet.
+        skips_wait: true,
+        catch_up: None,
+        staging: ha::site::Staging::Incomplete,
         served_lately: facts.served_lately,
         feed: facts.feed,
         forks: facts.forks.clone(),
@@ -169,6 +173,7 @@ pub(super) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Resul
         SiteStep::Resign(notices) => tenure::resign(context, notices).await,
         SiteStep::Join(start) => Box::pin(tenure::join(context, *start)).await,
         SiteStep::Restore(start) => Box::pin(restore::restore_copy(context, *start)).await,
+        SiteStep::InstallStaged => anyhow::bail!("no copy is staged"),
         SiteStep::ArchiveLastWal(end) => last_wal::archive_for_switchover(context, end).await,
         SiteStep::Rescue(end) => last_wal::rescue(context, end).await,
     }

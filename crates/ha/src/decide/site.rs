@@ -4,9 +4,11 @@
 //! After one, the replaced site stops when it reads of that, and keeps its copies until their commits are
 //! restorable (D2).
 
+mod catch_up;
 mod copy;
 mod departure;
 mod first_tenure;
+mod partner_check;
 mod replacement;
 mod resignation;
 mod standby_site;
@@ -15,7 +17,7 @@ mod takeover;
 
 use super::context::DecisionContext;
 use crate::site::{
-    CopyState, SiteAnswer, SiteNews, SiteProgress, SiteRecord, SiteRefusal, SiteRequest, Takeover,
+    SiteAnswer, SiteNews, SiteOrders, SiteProgress, SiteRecord, SiteRefusal, SiteRequest, Takeover,
 };
 use crate::{Condition, Epoch, Gate, Instant, Primary, Purpose, Record, View};
 
@@ -34,6 +36,7 @@ pub(crate) struct SiteMemory {
     /// The last request that this member has worked on, and since when.
     request: Option<(SiteRequest, Instant)>,
     stranded_since: Option<Instant>,
+    promotion: catch_up::PromotionMemory,
 }
 
 /// Decides for a member whose site or copy is not ready for the usual rules. Returns false if both are.
@@ -69,7 +72,7 @@ pub(super) fn lead(ctx: &mut DecisionContext<'_>, primary: &Primary) {
 }
 
 /// What a member announces about its site. Its peers thus learn of a successor without the API server.
-pub(crate) fn site_news(view: &View, state: Option<CopyState>) -> SiteNews {
+pub(crate) fn site_news(view: &View, orders: &SiteOrders) -> SiteNews {
     let known = view.newest_record().and_then(|record| record.site.as_ref());
     let replaced_by = view
         .promise
@@ -77,7 +80,14 @@ pub(crate) fn site_news(view: &View, state: Option<CopyState>) -> SiteNews {
         .replaced_by
         .as_ref()
         .filter(|it| known.is_some_and(|known| it.outranks(&known.notices)));
-    SiteNews { tenure: view.promise.tenure().cloned(), state, replaced_by: replaced_by.cloned() }
+    let surveys = view.site.as_ref().and_then(|site| site.catch_up.as_ref());
+    let catch_up = orders.catch_up.zip(surveys).filter(|(order, found)| order.since == found.since);
+    SiteNews {
+        tenure: view.promise.tenure().cloned(),
+        state: orders.state,
+        catch_up: catch_up.map(|(order, found)| Box::new(found.news(order.step))),
+        replaced_by: replaced_by.cloned(),
+    }
 }
 
 /// Swaps to a record of `epoch` whose site is changed. A leader stays the leader.
@@ -94,7 +104,7 @@ fn amend(ctx: &mut DecisionContext<'_>, epoch: Epoch, change: impl FnOnce(&mut S
 
 /// Records a refusal. It raises the epoch, so that the request cannot run later.
 fn refuse(ctx: &mut DecisionContext<'_>, request: SiteRequest, refusal: SiteRefusal) {
-    amend(ctx, ctx.epoch().next(), |site| site.answer = Some(SiteAnswer { request, refusal: Some(refusal) }));
+    amend(ctx, ctx.epoch().next(), |site| site.answer = Some(SiteAnswer::new(request, Some(refusal))));
 }
 
 /// The request for this epoch, and since when this member has known it. Voids one that was withdrawn.

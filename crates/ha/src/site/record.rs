@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Notices, SiteProgress, SiteRequest, StartNotice, Tenure};
+use super::{Notices, PromotionOutcome, SiteProgress, SiteRequest, StartNotice, Tenure};
 use crate::{Bootstrap, Epoch, Phase, Promise, Record};
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,6 +35,24 @@ pub struct SiteAnswer {
     pub request: SiteRequest,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub refusal: Option<SiteRefusal>,
+    /// Qualifies the refusal `PartnerServes`: the partner may serve, because a store could not be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_unread_store: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub promotion: Option<PromotionOutcome>,
+}
+
+impl SiteAnswer {
+    pub fn new(request: SiteRequest, refusal: Option<SiteRefusal>) -> Self {
+        Self { request, refusal, has_unread_store: false, promotion: None }
+    }
+
+    /// Why the request was refused, in words for the user.
+    pub fn refusal_text(&self) -> Option<String> {
+        const UNREAD: &str = "a repository could not be read, so the partner may still accept writes; \
+            make sure that no client reaches the partner, and add --stop-partner";
+        self.refusal.map(|why| if self.has_unread_store { UNREAD.to_owned() } else { why.to_string() })
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]

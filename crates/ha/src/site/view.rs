@@ -2,10 +2,12 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Notices, Rescued, SiteRefusal, StartNotice, Tenure};
+use super::{
+    CatchUp, CatchUpNews, CatchUpOrder, Notices, Rescued, SiteRefusal, Staging, StartNotice, Tenure,
+};
 use crate::{Epoch, Instant, Position, ServerActionKind, Timeline};
 
-/// It is void in any other epoch.
+/// A user's request to the site. It is void in any other epoch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SiteRequest {
@@ -33,6 +35,13 @@ pub struct SiteView {
     /// Whether all agents know the rules for sites.
     pub is_supported: bool,
     pub request: Option<SiteRequest>,
+    /// Whether the requested promotion takes a copy as it is, although a store holds more.
+    #[serde(default)]
+    pub skips_wait: bool,
+    #[serde(default)]
+    pub catch_up: Option<CatchUp>,
+    #[serde(default)]
+    pub staging: Staging,
     pub group: GroupView,
     /// The volume shows that a leader served within a minute before this agent started.
     pub served_lately: bool,
@@ -56,6 +65,9 @@ pub struct GroupView {
     pub newest: Option<Notices>,
     pub all_listed_at: Option<Instant>,
     pub any_listed_at: Option<Instant>,
+    /// Since then, every store has shown the partner's report, or that it has none.
+    #[serde(default)]
+    pub all_read_at: Option<Instant>,
     /// Every store has been listed, and none has a file.
     pub is_empty: bool,
     /// Every store has listed the record's start notice, and no file of another origin or key.
@@ -68,15 +80,11 @@ pub struct GroupView {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Feed {
-    /// It begins once the end of the WAL has been measured.
+    /// The feed begins once the end of the WAL has been measured.
     #[default]
     Idle,
-    Running {
-        end: Position,
-        moved_at: Instant,
-        /// When the last search began in which every store lacked the next segment.
-        drained_at: Option<Instant>,
-    },
+    /// The copy has the WAL up to `end`, replayed or not.
+    Running { end: Position },
     /// The copy has diverged from the tenure's history, or the WAL that it needs is gone.
     Lost,
 }
@@ -113,6 +121,8 @@ pub struct SiteNews {
     pub state: Option<CopyState>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<Box<Notices>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub catch_up: Option<Box<CatchUpNews>>,
 }
 
 impl SiteNews {
@@ -128,6 +138,9 @@ pub struct SiteOrders {
     /// List each store whose last listing began before this.
     pub list_after: Option<Instant>,
     pub looks_for_backup: bool,
+    pub catch_up: Option<CatchUpOrder>,
+    /// A takeover waits for replay, so neither a query nor a user's pause may hold that up.
+    pub unblocks_replay: bool,
     pub prepares_switchover: Option<Epoch>,
 }
 
@@ -140,6 +153,8 @@ pub enum SiteStep {
     Join(Box<StartNotice>),
     /// Replace the data directory by a backup that this tenure continues.
     Restore(Box<StartNotice>),
+    /// Replace the data directory by the staged copy, and join the tenure that it was staged for.
+    InstallStaged,
     /// Archive the finished segments of a leader that has stopped cleanly.
     ArchiveLastWal(Position),
     /// Archive all WAL of a stranded copy in its own tenure's directory.
@@ -150,7 +165,7 @@ impl SiteStep {
     pub fn kind(&self) -> ServerActionKind {
         match self {
             Self::Resign(_) | Self::Join(_) => ServerActionKind::NoteTenure,
-            Self::Restore(_) => ServerActionKind::RestoreCopy,
+            Self::Restore(_) | Self::InstallStaged => ServerActionKind::RestoreCopy,
             Self::ArchiveLastWal(_) | Self::Rescue(_) => ServerActionKind::ArchiveRest,
         }
     }

@@ -177,6 +177,7 @@ impl Pair {
                 member.view.promise.join(*start);
                 member.set_stopped(true, false);
             }
+            SiteStep::InstallStaged => bail!("no copy is staged"),
             SiteStep::ArchiveLastWal(end) => {
                 if self.archive(s, m, ha::Lsn(end.lsn.0 - 1)) == self.stores.len() {
                     self.sites[s].members[m].site().last_wal = Some((end, String::new()));

@@ -97,18 +97,20 @@ impl Pair {
     }
 
     fn feed(&mut self, s: usize, m: usize) -> Result<()> {
-        let (now, member) = (self.now, &mut self.sites[s].members[m]);
+        let member = &mut self.sites[s].members[m];
+        // This model does not survey the stores yet.
+        member.site().skips_wait = true;
         let (Some(notices), Postgres::Standby(standby)) =
             (member.view.promise.fed_tenure(), &member.view.postgres)
         else {
             member.site().feed = Feed::Idle;
             return Ok(());
         };
-        let moved_at = match (standby.end, member.site().feed) {
-            (Some(_), Feed::Idle) => now,
-            (_, Feed::Running { moved_at, .. }) if self.dice.permille(300) => moved_at,
+        match (standby.end, member.site().feed) {
+            (Some(_), Feed::Idle) => {}
+            (_, Feed::Running { .. }) if self.dice.permille(300) => {}
             _ => return Ok(()),
-        };
+        }
         let (source, member) =
             (self.archived(s, &notices.start).unwrap_or_default(), &mut self.sites[s].members[m]);
         let before = member.log.end();
@@ -121,13 +123,11 @@ impl Pair {
         {
             member.log.receive(whole, 1)?;
         }
-        let (end, is_certain) = (member.log.end(), self.stores.iter().all(|it| it.away_until[s] <= now));
-        member.site().feed = if end == before {
-            Feed::Running { end, moved_at, drained_at: is_certain.then_some(now) }
-        } else {
+        let end = member.log.end();
+        if end != before {
             member.replay();
-            Feed::Running { end, moved_at: now, drained_at: None }
-        };
+        }
+        member.site().feed = Feed::Running { end };
         Ok(())
     }
 }
@@ -143,6 +143,7 @@ fn summarise(member: &SiteMember, stores: usize) -> GroupView {
         name: String::new(),
         newest: all().filter(|it| Some(&it.start.origin) == origin).max_by_key(|it| it.rank()).cloned(),
         all_listed_at: listings().map(|(at, _)| *at).min().filter(|_| is_complete),
+        all_read_at: listings().map(|(at, _)| *at).min().filter(|_| is_complete),
         any_listed_at: listings().map(|(at, _)| *at).max(),
         is_empty: is_complete && all().next().is_none(),
         is_only_ours: is_complete

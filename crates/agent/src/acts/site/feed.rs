@@ -121,7 +121,7 @@ async fn feed(
         Feeder { context, archive, size, run, end: measured, moved_at: clock::now(), at_fork_since: None };
     let (mut duties, mut promises, mut searched_at) =
         (context.site.duties.subscribe(), context.promise.subscribe(), clock::now());
-    feeder.show(None);
+    feeder.show();
     feeder.archive.refresh_history().await;
     loop {
         if feeder
@@ -149,7 +149,7 @@ async fn feed(
         if is_certain && backup_start.is_some_and(|at| size.segment(at) > size.segment(feeder.end.lsn)) {
             return give_up(context, "the archive lacks the WAL that it needs next").await;
         }
-        feeder.show(is_certain.then_some(began));
+        feeder.show();
         feeder.restart_if_cut_off();
         let hurries = duties.borrow().hurries || duties.borrow().orders.list_after.is_some();
         tokio::select! {
@@ -167,8 +167,8 @@ async fn give_up(context: &Context, why: &str) -> anyhow::Result<()> {
 }
 
 impl Feeder<'_> {
-    fn show(&self, drained_at: Option<Instant>) {
-        let feed = Feed::Running { end: self.end, moved_at: self.moved_at, drained_at };
+    fn show(&self) {
+        let feed = Feed::Running { end: self.end };
         self.context.site.update(|facts| (facts.feed, facts.feed_error) = (feed, self.archive.error.clone()));
     }
 
@@ -191,7 +191,7 @@ impl Feeder<'_> {
             sleep(TICK).await;
             self.restart_if_cut_off();
             self.moved_at = clock::now();
-            self.show(None);
+            self.show();
             return Ok(true);
         }
         let name = history.segment_name(number, size);
@@ -207,7 +207,7 @@ impl Feeder<'_> {
             {
                 Fetched::Segment => Position { timeline, lsn: Lsn((number + 1) * size.bytes()) },
                 Fetched::NotYet => {
-                    self.show(None);
+                    self.show();
                     return Ok(true);
                 }
                 Fetched::Nothing => return Ok(false),
@@ -215,7 +215,7 @@ impl Feeder<'_> {
         };
         self.install(name, history.up_to(timeline)).await?;
         (self.end, self.moved_at) = (end, clock::now());
-        self.show(None);
+        self.show();
         Ok(true)
     }
 

@@ -97,6 +97,7 @@ impl Group {
             name: self.name.clone(),
             newest: self.notices().filter(|it| is_ours(it)).max_by_key(|it| it.rank()).cloned(),
             all_listed_at: times().min().flatten(),
+            all_read_at: times().min().flatten(),
             any_listed_at: times().max().flatten(),
             is_empty: self.all(|it| it.is_empty),
             is_only_ours: self.all(|it| {

@@ -22,7 +22,8 @@ pub(super) fn stops_primary(ctx: &mut DecisionContext<'_>) -> bool {
         ctx.because(Reason::Superseded { epoch: ctx.epoch() });
         ctx.order_paced(RESTART_INTERVAL, ServerAction::Stop { mode: StopMode::Immediate });
     } else {
-        (ctx.memory.acting, ctx.memory.down_since) = (None, None);
+        ctx.memory.acting = None;
+        ctx.memory.down_since = None;
     }
     may_write
 }
@@ -41,7 +42,7 @@ pub(super) fn order_measurement(ctx: &mut DecisionContext<'_>) {
     ctx.order(ServerAction::Seal { below: ctx.epoch().max(ctx.view.promise.sealed_below) });
 }
 
-/// Returns false if the copy is stranded.
+/// Orders the copy to join the tenure of `start`. Returns false if the copy is stranded.
 pub(super) fn joins(ctx: &mut DecisionContext<'_>, start: &StartNotice, end: Position) -> bool {
     let promise = &ctx.view.promise;
     // The fork of a promoted member is where its readable WAL ends.
@@ -60,7 +61,8 @@ pub(super) fn joins(ctx: &mut DecisionContext<'_>, start: &StartNotice, end: Pos
 
 /// At the active site, decides for a copy of another tenure. It neither follows nor votes.
 pub(super) fn enters_tenure(ctx: &mut DecisionContext<'_>, start: &StartNotice) -> bool {
-    let (view, promise) = (ctx.view, &ctx.view.promise);
+    let view = ctx.view;
+    let promise = &view.promise;
     if promise.bootstrap != Bootstrap::Member
         || promise.rewinding
         || ctx.record().has_tenure(promise.tenure())

@@ -6,14 +6,15 @@ use std::time::Duration;
 use super::{amend, has_passed};
 use crate::decide::context::DecisionContext;
 use crate::decide::upstream::RETRY_INTERVAL;
-use crate::site::{CopyState, FormerTenure, Rescued, SiteRecord, SiteStep};
+use crate::site::{CatchUpStep, CopyState, FormerTenure, Rescued, SiteRecord, SiteStep};
 use crate::{Announcement, Awaited, Condition, MemberId, Position, Rule, Standby};
 
 /// An obstacle may last for days, and each attempt lists the archive.
 const RESCUE_INTERVAL: Duration = Duration::from_secs(15);
 /// Gives the members time to hear who else is stranded.
-const TURN_DELAY: Duration = Duration::from_secs(2);
+pub(super) const TURN_DELAY: Duration = Duration::from_secs(2);
 
+/// Whether a restore would destroy commits that this site acknowledged, and that no repository has.
 pub(super) fn needs_rescue(ctx: &DecisionContext<'_>, site: &SiteRecord, end: Position) -> bool {
     site.progress.former().is_some_and(|former| Some(&former.tenure) == ctx.view.promise.tenure())
         && !site.progress.rescued().is_some_and(|rescued| covers(ctx, rescued, end))
@@ -24,6 +25,7 @@ fn covers(ctx: &DecisionContext<'_>, rescued: &Rescued, end: Position) -> bool {
     Some(&rescued.tenure) == ctx.view.promise.tenure() && end <= rescued.end
 }
 
+/// Takes the next step for a copy that cannot follow: its rescue, or its restore.
 pub(super) fn mend(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: &Standby) {
     match (ctx.out.site.state, site.progress.former(), standby.end) {
         (Some(CopyState::AwaitsRescue), Some(former), Some(end)) => rescue(ctx, former, end),
@@ -43,16 +45,23 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
     }
     let rank = |member: &MemberId, end| (end, *member == former.leader, Reverse(member.name.clone()));
     let is_leader = *ctx.me() == former.leader;
+    // A promotion waits only for the members that work on it.
+    let is_promoting = ctx.out.site.catch_up.is_some();
+    let will_rescue = |said: &Announcement| {
+        !is_promoting || said.site.catch_up.as_ref().is_some_and(|it| it.step != CatchUpStep::Sealing)
+    };
     let may_be_longer = |said: &Announcement| {
         said.site.tenure.as_ref() == Some(&former.tenure)
             && !said.volume.unusable
+            && will_rescue(said)
             && match &said.report {
                 Some(report) => rank(&said.member, report.position) > rank(ctx.me(), end),
                 None => !is_leader,
             }
     };
     let name = &former.leader.name;
-    let misses_leader = *name != ctx.me().name
+    let misses_leader = !is_promoting
+        && *name != ctx.me().name
         && ctx.may_lead(name)
         && ctx.fresh_peers().all(|said| said.member.name != *name);
     if !misses_leader && !ctx.active_peers().any(may_be_longer) {
@@ -60,7 +69,7 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
     }
 }
 
-/// One copy stays whole, in case that the active site is lost meanwhile.
+/// Whether this member may be restored now. One copy stays whole, in case the active site is lost meanwhile.
 fn has_turn(ctx: &mut DecisionContext<'_>) -> bool {
     let since = *ctx.memory.site.stranded_since.get_or_insert(ctx.now);
     let goes_first = |said: &Announcement| {
@@ -76,11 +85,26 @@ fn has_turn(ctx: &mut DecisionContext<'_>) -> bool {
         && has_passed(ctx, since.after(TURN_DELAY))
 }
 
+/// Restores over the data directory, as soon as a store has a suitable backup.
 pub(in crate::decide) fn restore_copy(ctx: &mut DecisionContext<'_>) {
     ctx.out.site.looks_for_backup = true;
-    let has_backup = ctx.view.site.as_ref().is_some_and(|site| site.has_backup);
-    match ctx.record().start_notice().filter(|_| has_backup && ctx.snapshot.version.is_some()) {
+    if ctx.view.site.as_ref().is_some_and(|site| site.has_backup) {
+        order_restore(ctx);
+    } else {
+        ctx.wait_for(Awaited::SiteBackup);
+    }
+}
+
+pub(super) fn order_restore(ctx: &mut DecisionContext<'_>) {
+    match ctx.record().start_notice().filter(|_| ctx.snapshot.version.is_some()) {
         Some(start) => _ = ctx.order_paced(RETRY_INTERVAL, SiteStep::Restore(Box::new(start.clone())).into()),
         None => ctx.wait_for(Awaited::SiteBackup),
+    }
+}
+
+/// Waits for a current record, because a peer may have taken over while the copy was staged.
+pub(super) fn install_staged_copy(ctx: &mut DecisionContext<'_>) {
+    if ctx.snapshot.version.is_some() {
+        ctx.order_paced(RETRY_INTERVAL, SiteStep::InstallStaged.into());
     }
 }

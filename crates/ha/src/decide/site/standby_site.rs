@@ -1,9 +1,11 @@
-//! The decisions of a member at a standby site. The driver feeds it archived WAL while its promise allows that.
+//! The decisions of a member at a standby site.
+//!
+//! The driver feeds it archived WAL while its promise allows that.
 
-use super::{amend, copy, replacement, resignation, takeover};
+use super::{amend, catch_up, copy, replacement, resignation, takeover};
 use crate::decide::context::DecisionContext;
 use crate::decide::standby::{order_start, stop_for_termination};
-use crate::site::{CopyState, Feed, SiteRecord};
+use crate::site::{CopyState, Feed, SiteRecord, Staging};
 use crate::{Awaited, Postgres, Reason, Role, Standby};
 
 pub(super) fn follow(ctx: &mut DecisionContext<'_>, site: &SiteRecord) {
@@ -19,6 +21,8 @@ pub(super) fn follow(ctx: &mut DecisionContext<'_>, site: &SiteRecord) {
     if copy::stops_primary(ctx) || (view.terminating && stop_for_termination(ctx)) {
         return;
     }
+    catch_up::begin(ctx);
+    let is_staged = view.site.as_ref().is_some_and(|it| it.staging == Staging::Ready);
     let is_whole = view.promise.has_whole_copy();
     match &view.postgres {
         Postgres::Busy { with } => ctx.because(Reason::PostgresBusy { with: with.clone() }),
@@ -32,6 +36,7 @@ pub(super) fn follow(ctx: &mut DecisionContext<'_>, site: &SiteRecord) {
                 replacement::mend(ctx, site, standby);
             }
         }
+        _ if is_staged => replacement::install_staged_copy(ctx),
         _ => replacement::restore_copy(ctx),
     }
     if ctx.out.site.state != Some(CopyState::Stranded) {
@@ -39,9 +44,10 @@ pub(super) fn follow(ctx: &mut DecisionContext<'_>, site: &SiteRecord) {
     }
 }
 
-/// `None` while the copy is measured, or joins the record's tenure.
+/// What the site can do with this copy. `None` while the copy is measured, or joins the record's tenure.
 fn judge_copy(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: &Standby) -> Option<CopyState> {
-    let (promise, feed) = (&ctx.view.promise, ctx.view.site.as_ref()?.feed);
+    let promise = &ctx.view.promise;
+    let feed = ctx.view.site.as_ref()?.feed;
     let is_fed = matches!(feed, Feed::Running { .. }) && promise.fed_tenure().is_some();
     let end = if is_fed { None } else { Some(copy::measure(ctx, standby)?) };
     if promise.tenure() == Some(&site.notices.start.tenure) {

@@ -62,7 +62,7 @@ pub(super) fn ends_tenure(ctx: &mut DecisionContext<'_>, site: &SiteRecord) -> b
         ..site.notices.clone()
     };
     let request = SiteRequest { epoch: record.epoch, kind: SiteRequestKind::Switchover };
-    let site = SiteRecord { answer: Some(SiteAnswer { request, refusal: None }), ..site.clone() };
+    let site = SiteRecord { answer: Some(SiteAnswer::new(request, None)), ..site.clone() };
     ctx.because(Reason::HandingOver);
     ctx.swap(resignation::standby_record(record, site, notices), Purpose::Site)
 }

@@ -3,20 +3,20 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::{amend, copy, has_passed, open_request, refuse};
+use super::catch_up::{self, STORE_PATIENCE};
+use super::{amend, copy, has_passed, open_request, partner_check};
 use crate::decide::context::DecisionContext;
 use crate::decide::{forced_promotion, new_term::next_term, votes::collect_votes};
 use crate::record::HISTORY_KEPT;
 use crate::site::{
-    CopyState, EndNotice, Feed, SiteAnswer, SiteProgress, SiteRecord, SiteRefusal, SiteRequest,
-    SiteRequestKind, SiteView, StartNotice, Takeover,
+    CopyState, EndNotice, Feed, SiteAnswer, SiteProgress, SiteRecord, SiteRequest, SiteRequestKind, SiteView,
+    StartNotice, Takeover,
 };
 use crate::{
     Announcement, Awaited, Condition, Epoch, HistoryEntry, Instant, MemberName, Phase, Position, Purpose,
     Record, Rule, ServerAction, Standby, Timeline,
 };
 
-const STORE_PATIENCE: Duration = Duration::from_secs(10);
 const WAIT_FOR_SEALS: Duration = Duration::from_secs(3);
 /// For a peer that has, or may soon have, a better copy than this member.
 const WAIT_FOR_BETTER: Duration = Duration::from_secs(60);
@@ -26,10 +26,12 @@ pub(super) fn stands(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: 
     let Some(facts) = ctx.view.site.as_deref() else { return false };
     let can_lead =
         ctx.is_electable() && ctx.view.volume.fault.is_none() && ctx.view.promise.tenure().is_some();
-    let promotion = open_request(ctx).filter(|(it, _)| it.kind != SiteRequestKind::Switchover);
+    let promotion =
+        open_request(ctx).map(|(request, _)| request).filter(|it| it.kind != SiteRequestKind::Switchover);
     let offer = site.notices.end.as_ref().filter(|it| it.successor == ctx.record().cluster_uid);
     let has_all = offer.is_some_and(|offer| has_all_wal(ctx, facts, standby, offer));
     let sealed_at = ctx.memory.sealed_since.map(|(_, at)| at);
+    ctx.out.site.unblocks_replay = can_lead && offer.is_some();
     if !can_lead || (!has_all && promotion.is_none()) {
         if sealed_at.is_some() {
             // Only a new epoch lets the feed go on.
@@ -40,53 +42,39 @@ pub(super) fn stands(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: 
     ctx.wait_for(Awaited::Takeover);
     let promotion = promotion.filter(|_| !has_all);
     let Some(sealed_at) = sealed_at else {
-        if promotion.is_none_or(|(request, since)| may_promote(ctx, facts, request, since)) {
+        if promotion.is_none_or(|request| catch_up::advance(ctx, site, standby, request)) {
             ctx.order(ServerAction::Seal { below: ctx.epoch().next() });
         }
         return true;
     };
-    if let Some(end) = standby.end
-        && (promotion.is_some() || has_listed_again(ctx, facts, sealed_at))
-        && !awaits_peers(ctx, end, sealed_at)
-    {
-        swap_to_lead(ctx, facts, standby, end, promotion.map(|(request, _)| request));
+    let Some(end) = standby.end else { return true };
+    let is_ready = match promotion {
+        Some(request) => {
+            !awaits_catch_up(ctx, end, sealed_at) && partner_check::still_passes(ctx, &facts.group, request)
+        }
+        None => has_listed_again(ctx, facts, sealed_at) && !awaits_peers(ctx, end, sealed_at),
+    };
+    if is_ready {
+        swap_to_lead(ctx, facts, standby, end, promotion);
     }
     true
 }
 
+/// Whether the copy ends exactly where the partner stopped for its switchover.
 fn has_all_wal(ctx: &DecisionContext<'_>, facts: &SiteView, standby: &Standby, offer: &EndNotice) -> bool {
-    let fed = if let Feed::Running { end, .. } = facts.feed { Some(end) } else { None };
+    let fed = if let Feed::Running { end } = facts.feed { Some(end) } else { None };
     ctx.out.site.state == Some(CopyState::Following)
         && (standby.end.or(fed) == Some(offer.end) || !ctx.holds(Rule::TakeOverAtEnd))
 }
 
-/// Waits until this member has all that the stores will give.
-fn may_promote(
-    ctx: &mut DecisionContext<'_>,
-    facts: &SiteView,
-    request: SiteRequest,
-    since: Instant,
-) -> bool {
-    ctx.out.site.list_after = Some(since);
-    if facts.group.all_listed_at < Some(since) && !has_passed(ctx, since.after(STORE_PATIENCE)) {
-        return false;
+/// Whether a sealed member holds back its promotion. No timer runs while a peer catches up.
+fn awaits_catch_up(ctx: &mut DecisionContext<'_>, end: Position, sealed_at: Instant) -> bool {
+    if catch_up::peer_may_get_further(ctx) {
+        ctx.memory.site.promotion.waited_at = Some(ctx.now);
+        return true;
     }
-    if facts.group.partner_serves && request.kind == SiteRequestKind::Promote {
-        refuse(ctx, request, SiteRefusal::PartnerServes);
-        return false;
-    }
-    match facts.feed {
-        Feed::Running { moved_at, drained_at, .. } => {
-            // A store that answers may be slow with a full segment.
-            let patience =
-                if facts.group.all_listed_at >= Some(since) { WAIT_FOR_BETTER } else { STORE_PATIENCE };
-            drained_at >= Some(since) || has_passed(ctx, moved_at.max(since).after(patience))
-        }
-        Feed::Idle => {
-            ctx.view.promise.fed_tenure().is_none() || has_passed(ctx, since.after(WAIT_FOR_BETTER))
-        }
-        Feed::Lost => true,
-    }
+    let since = ctx.memory.site.promotion.waited_at.unwrap_or(sealed_at);
+    catch_up::awaits_surveys(ctx) || awaits_peers(ctx, end, since)
 }
 
 /// The partner may have been promoted since its end notice, because nobody took over.
@@ -96,8 +84,10 @@ fn has_listed_again(ctx: &mut DecisionContext<'_>, facts: &SiteView, since: Inst
         || (facts.group.any_listed_at >= Some(since) && has_passed(ctx, since.after(STORE_PATIENCE)))
 }
 
-fn awaits_peers(ctx: &mut DecisionContext<'_>, end: Position, sealed_at: Instant) -> bool {
-    let (settings, mine) = (&ctx.view.settings, (ctx.view.promise.tenure(), end));
+/// Whether a peer with a better copy, or a preferred one with an equal copy, still has time to take over.
+fn awaits_peers(ctx: &mut DecisionContext<'_>, end: Position, since: Instant) -> bool {
+    let settings = &ctx.view.settings;
+    let mine = (ctx.view.promise.tenure(), end);
     let preference =
         |name: &MemberName| (!settings.is_leaving(name), settings.priority(name), Reverse(name.clone()));
     let patience_for = |said: &Announcement| {
@@ -114,12 +104,10 @@ fn awaits_peers(ctx: &mut DecisionContext<'_>, end: Position, sealed_at: Instant
         }
     };
     let able = ctx.active_peers().filter(|said| {
-        ctx.may_lead(&said.member.name)
-            && said.condition != Condition::Cloning
-            && !(said.terminating || said.volume.unusable || said.volume.is_disabled())
+        catch_up::is_able(ctx, said) && said.condition != Condition::Cloning && !said.volume.unusable
     });
     let patience = able.filter_map(patience_for).max();
-    patience.is_some_and(|patience| !has_passed(ctx, sealed_at.after(patience)))
+    patience.is_some_and(|patience| !has_passed(ctx, since.after(patience)))
 }
 
 fn swap_to_lead(
@@ -132,7 +120,8 @@ fn swap_to_lead(
     let Some((_, forks)) = facts.forks.as_ref().filter(|(timeline, _)| *timeline == end.timeline) else {
         return copy::order_measurement(ctx);
     };
-    let (promise, mut votes) = (&ctx.view.promise, collect_votes(ctx));
+    let promise = &ctx.view.promise;
+    let mut votes = collect_votes(ctx);
     votes.retain(|member, vote| {
         vote.position == end
             && ctx
@@ -151,7 +140,8 @@ fn swap_to_lead(
     if let Some((site, (request, _))) =
         next.site.as_mut().zip(ctx.memory.site.request.filter(|(it, _)| it.epoch == ctx.epoch()))
     {
-        site.answer = Some(SiteAnswer { request, refusal: None });
+        let outcome = promotion.and_then(|_| catch_up::outcome(ctx, facts));
+        site.answer = Some(SiteAnswer { promotion: outcome, ..SiteAnswer::new(request, None) });
     }
     if promotion.is_some() {
         forced_promotion::swap_to_win(ctx, next, &votes, end);
