@@ -142,7 +142,7 @@ mod tests {
             format: FORMAT,
             roles: vec![role("r1", false), role("r2", true)],
             databases: vec![database("d1", false), database("d2", true)],
-            namespaces: None,
+            ..WantedObjects::default()
         };
         let databases = ManagedDatabases::default();
         let order = || {

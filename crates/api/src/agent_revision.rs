@@ -164,6 +164,7 @@ capabilities! {
     WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
     SiteDeparture: 5, Awaited, "leave its group when `site` is removed", [];
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
+    SiteWarnings: 5, Awaited, "warn of passwords and limits that a takeover would change, and name the sites' directories", [];
     VanishedSecrets: 5, Awaited, "keep former backup keys, and change parameters while `hbaSecret` is missing", [];
 }
 

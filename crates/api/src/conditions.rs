@@ -5,7 +5,7 @@
 /// The types of the conditions in `status.conditions`.
 pub mod types {
     /// True when the leader is ready and the Service `<cluster>-pgwrite` routes to it in the current epoch, unless
-    /// a restore was skipped. At a standby site, true when a member serves reads.
+    /// a restore was skipped. At a standby site, true when a member serves reads, unless neither site is active.
     pub const READY: &str = "Ready";
     /// True while objects or members are being changed.
     pub const PROGRESSING: &str = "Progressing";
@@ -46,6 +46,7 @@ pub mod types {
     /// With `storage.autoGrow`: true while a volume is 80 % full and does not grow.
     pub const STORAGE_LOW: &str = "StorageLow";
     /// True while the password in one of the cluster's Secrets fails, because the role was changed with SQL.
+    /// With two sites, also while a takeover would change a password.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
     /// True while a password in a Secret has characters that its user has probably not meant.
     pub const PASSWORD_SUSPICIOUS: &str = "PasswordSuspicious";
@@ -57,6 +58,8 @@ pub mod types {
     pub const STANDBY_SITE_CURRENT: &str = "StandbySiteCurrent";
     /// Exists while the site's group has files of another database or key.
     pub const SITE_CONFLICT: &str = "SiteConflict";
+    /// Exists while `status.site.warnings` has entries, and has the reason of the first. It refuses nothing.
+    pub const SITE_WARNING: &str = "SiteWarning";
     /// On a PostgresRole: false while nothing declares the database that the role's Secret names.
     pub const DATABASE_DECLARED: &str = "DatabaseDeclared";
     /// On a PostgresDatabase: true while a role keeps its rights although the spec does not name its namespace.
@@ -140,6 +143,8 @@ pub mod reasons {
     pub const NOT_EXPANDING: &str = "NotExpanding";
     /// Someone changed a role, its password or its expiry with SQL. The operator does not revert the change.
     pub const CHANGED_BY_SQL: &str = "ChangedBySql";
+    /// The standby site has other passwords than the active site, and would set them when it takes over.
+    pub const CHANGED_BY_TAKEOVER: &str = "ChangedByTakeover";
     /// An access that the spec does not ask for stays, because existing clients may depend on it: the
     /// superuser's login over the network, or the rights of another namespace's role.
     pub const KEPT_FROM_BEFORE: &str = "KeptFromBefore";

@@ -19,8 +19,8 @@ mod schemas;
 mod secret_template;
 
 pub use agent_interface::{
-    Applied, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedPassword,
-    WantedRole,
+    Applied, ComingPassword, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects,
+    WantedPassword, WantedRole,
 };
 pub use reserved_names::{Kind, group_refusal};
 pub use schemas::Schema;

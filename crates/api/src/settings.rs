@@ -84,7 +84,7 @@ pub struct MemberSettings {
     /// runs in the same namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Original>,
-    /// Whether agents write the fields that revision 5 has added to `status.backup` and `status.restored`. An older
+    /// Whether agents write the fields that revision 5 has added to the status of backups, restores and sites. An older
     /// operator does not ask for that, and with its definitions the API server would refuse the whole write.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub report_backup_doubts: bool,

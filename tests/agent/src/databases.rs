@@ -47,7 +47,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         format: FIRST_FORMAT,
         roles: vec![role("r", "shop")],
         databases: vec![database],
-        namespaces: None,
+        ..WantedObjects::default()
     };
     request_objects(cluster, &wanted, "first");
     let made = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1"}]);

@@ -39,6 +39,24 @@ pub struct WantedObjects {
     /// Whether the leader writes [`Applied::in_extensions`], which the definitions of older operators refuse.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub report_extensions: bool,
+    /// At a standby site, the passwords that the roles would get at a takeover.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub coming_passwords: Vec<ComingPassword>,
+}
+
+/// The password of a standby site's PostgresRole. The agent compares it with the replicated one, and never
+/// applies it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct ComingPassword {
+    /// Name in PostgreSQL.
+    pub role: String,
+    /// The PostgresRole, as `namespace/name`.
+    pub resource: String,
+    /// Absent if the operator will generate one. The verifier has the role's salt in `status.site.roleSalts`,
+    /// so equal passwords give equal verifiers. It is empty while that salt is not known.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password: Option<WantedPassword>,
 }
 
 /// The namespaces that share a cluster.

@@ -1,5 +1,7 @@
 //! `status.site`.
 
+use std::collections::BTreeMap;
+
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::KubeSchema;
 use schemars::JsonSchema;
@@ -27,7 +29,8 @@ pub struct SiteStatus {
     /// When the partner last wrote its status into a repository.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partner_reported_at: Option<Time>,
-    /// The time of the last commit that the standby site has replayed.
+    /// The time of the last commit that the standby site has replayed. If it has replayed none since its start,
+    /// the time of its last checkpoint, up to which it has all commits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_replayed_commit: Option<Time>,
     /// The bytes of WAL between the last reports of both sites. Absent if one of them is over a minute old.
@@ -57,6 +60,14 @@ pub struct SiteStatus {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(max = 63)))]
     pub earlier_directories: Vec<String>,
+    /// The directory in the repositories that the active site writes to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub directory: Option<String>,
+    /// At the standby site, the salt of each PostgresRole's password, by the role's name. The operator needs it
+    /// to compare the passwords. It is no secret: PostgreSQL sends it to every client that begins a login.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub role_salts: BTreeMap<String, String>,
 }
 
 /// How far the promotion of a standby site has come.

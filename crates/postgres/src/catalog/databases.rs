@@ -38,7 +38,7 @@ pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
 pub use error::DatabasesError;
 pub use grants::{ALL_ROLES, Access, Grant, revoke_mistaken_grants};
-pub use role::{PasswordSpec, RoleOptions, RoleSpec, ensure_role};
+pub use role::{PasswordSpec, RoleOptions, RolePassword, RoleSpec, ensure_role, read_role_passwords};
 pub use search_path::list_in_extensions;
 pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
 

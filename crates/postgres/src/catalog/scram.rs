@@ -40,6 +40,12 @@ impl Verifier {
         Self(format!("SCRAM-SHA-256${ITERATIONS}:{salt}${stored}:{server}"))
     }
 
+    /// The verifier with another one's [`Self::salt_text`]. If that one has the default form, both are equal
+    /// exactly if their passwords are.
+    pub fn with_salt_text(password: &str, salt: &str) -> Option<Self> {
+        Some(Self::salted(password, &STANDARD.decode(salt).ok()?)).filter(Self::has_default_form)
+    }
+
     pub(crate) fn salt(&self) -> Vec<u8> {
         parts(&self.0).map(|parts| parts.salt).unwrap_or_default()
     }

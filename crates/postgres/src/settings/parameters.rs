@@ -30,6 +30,21 @@ pub async fn in_use(session: &Session, names: &[&str]) -> Result<BTreeMap<String
     Ok(values)
 }
 
+/// The values that these parameters have if no file sets them.
+pub async fn built_in(session: &Session, names: &[&str]) -> Result<BTreeMap<String, String>, SqlError> {
+    const WHAT: &str = "read the defaults of parameters";
+    let query = "SELECT name, boot_val FROM pg_settings WHERE name = ANY ($1::text[])";
+    let rows = session.rows(WHAT, query, &[&names]).await?;
+    rows.iter().map(|row| Ok((column(WHAT, row, 0)?, column(WHAT, row, 1)?))).collect()
+}
+
+/// `max_slot_wal_keep_size` in bytes, or `None` if there is no limit.
+pub async fn slot_retention(session: &Session) -> Result<Option<u64>, SqlError> {
+    let query = "SELECT pg_size_bytes(current_setting('max_slot_wal_keep_size'))";
+    let bytes: i64 = session.value("read how much WAL slots may keep", query, &[]).await?;
+    Ok(u64::try_from(bytes).ok())
+}
+
 /// A role, database or subscription that sets `synchronous_commit` to a value below `on`. A failover can lose
 /// its commits (P15).
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

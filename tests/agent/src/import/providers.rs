@@ -250,7 +250,7 @@ async fn start_as_source(cluster: &TestCluster, host: &str) -> Result<Authority>
         format: FIRST_FORMAT,
         roles,
         databases: vec![database],
-        namespaces: None,
+        ..WantedObjects::default()
     };
     databases::request_objects(cluster, &wanted, "first");
     let made = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1"}]);

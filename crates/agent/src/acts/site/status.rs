@@ -52,6 +52,8 @@ pub(super) fn describe(
         repositories_without_notice: None,
         warnings: Vec::new(),
         earlier_directories: Vec::new(),
+        directory: record.start_notice().map(|start| start.tenure.directory().to_string()),
+        role_salts: [].into(),
         abandoned: rescued.map(|it| AbandonedCommits {
             repository: it.repository.clone(),
             cluster_uid: it.tenure.directory().to_string(),

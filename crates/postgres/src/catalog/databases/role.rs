@@ -2,7 +2,7 @@
 //!
 //! Tested by `tests/servers/databases.rs`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::parameters::{Parameters, update_parameters};
 use super::registry::{Registry, RegistryEntry};
@@ -11,7 +11,7 @@ use crate::catalog::roles::{check_reserved_roles, ensure_monitor_role};
 use crate::catalog::scram::Verifier;
 use crate::replication::logical_slots::lost::ensure_slots_role;
 use crate::server::quoting::{quote_identifier, quote_literal};
-use crate::server::session::Session;
+use crate::server::session::{Session, column};
 
 /// The attributes that reach beyond a role's own objects. Such a role gets no members, and no team takes it over.
 pub(super) const WIDE_RIGHTS: [&str; 3] = ["replication", "createrole", "bypassrls"];
@@ -45,6 +45,37 @@ pub struct RoleOptions {
     pub noinherit: bool,
     pub connection_limit: Option<i32>,
     pub parameters: Parameters,
+}
+
+/// The password that a role has now.
+#[derive(Debug, Clone)]
+pub struct RolePassword {
+    /// `None` for an MD5 hash.
+    pub verifier: Option<Verifier>,
+    /// Whether a resource has set it. [`ensure_role`] replaces no other password by a generated one.
+    pub is_from_resource: bool,
+}
+
+/// Leaves out the roles that do not exist or have no password. This works on a standby too.
+pub async fn read_role_passwords(
+    session: &Session,
+    names: &[&str],
+) -> Result<BTreeMap<String, RolePassword>, DatabasesError> {
+    const WHAT: &str = "read the passwords of roles";
+    const QUERY: &str = "SELECT rolname::text, oid, rolpassword FROM pg_authid
+                          WHERE rolname::text = ANY ($1::text[]) AND rolpassword IS NOT NULL";
+    let registry = Registry::read(session).await?;
+    let mut passwords = BTreeMap::new();
+    for row in session.rows(WHAT, QUERY, &[&names]).await? {
+        let name: String = column(WHAT, &row, 0)?;
+        let entry = registry.of_object(ObjectKind::Role, &name, column(WHAT, &row, 1)?);
+        let stored: String = column(WHAT, &row, 2)?;
+        let verifier = Verifier::parse(&stored);
+        let salt = verifier.as_ref().map(Verifier::salt_text);
+        let is_from_resource = salt.is_some() && entry.is_some_and(|entry| entry.password == salt);
+        passwords.insert(name, RolePassword { verifier, is_from_resource });
+    }
+    Ok(passwords)
 }
 
 /// Creates a role, or applies what has changed in its resource. Returns true if the role should log in, but

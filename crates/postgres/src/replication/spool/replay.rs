@@ -33,6 +33,16 @@ SELECT pg_last_wal_replay_lsn()::text,
     })
 }
 
+/// The time up to which this standby has all commits. After a start, PostgreSQL knows no commit's time until it
+/// replays one. Its last checkpoint stands in then, which has the primary's time too.
+pub async fn complete_until(session: &Session) -> Result<Option<Timestamp>, SqlError> {
+    const QUERY: &str = "\
+SELECT (extract(epoch FROM coalesce(pg_last_xact_replay_timestamp(), checkpoint_time)) * 1000000)::bigint
+  FROM pg_control_checkpoint()";
+    let micros: i64 = session.value("read the time that replay has reached", QUERY, &[]).await?;
+    Ok(Timestamp::from_microsecond(micros).ok())
+}
+
 /// Makes the startup process look into `pg_wal` now, instead of after `wal_retrieve_retry_interval`. Only that
 /// process gets the signal, because a reload of the whole server would be logged.
 pub fn wake(layout: &Layout, cluster_name: &str) -> std::io::Result<()> {
