@@ -6,6 +6,7 @@ mod drops;
 mod independence;
 mod options;
 mod placeholders;
+mod standby_site;
 mod tenants;
 mod usable;
 

@@ -32,6 +32,7 @@ mod requests;
 mod restore;
 mod rotation;
 mod side_cars;
+mod site_status;
 mod status;
 mod superuser;
 mod validate;
