@@ -35,7 +35,7 @@ pub use private_files::Secret;
 pub use remote::{Remote, RemoteIdentity};
 pub use repository::{BackupKind, PgBackRest};
 pub use retention::RetentionPolicy;
-pub use site_files::SiteFile;
+pub use site_files::{SiteFile, SiteFileContent};
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

@@ -475,9 +475,15 @@ async fn the_files_of_released_sites_are_found_and_their_signatures_hold() {
     let root = fixture.configure("one", &repository);
     assert_eq!(root.list_groups().await.unwrap(), ["shop"]);
     let mut names = Vec::new();
-    for file in root.list_site_files("shop").await.unwrap() {
-        assert!(root.read_site_file("shop", &file).await.unwrap().is_some(), "{file:?}");
-        names.push(file.name);
+    for folder in root.list_site_folders("shop").await.unwrap() {
+        for file in root.list_site_files("shop", &folder).await.unwrap() {
+            let content = root.read_site_file("shop", &file).await.unwrap();
+            assert!(matches!(content, backup::SiteFileContent::Genuine(_)), "{file:?}");
+            let found = root.find_site_file("shop", &folder, &file.name).await.unwrap();
+            assert_eq!(found.as_ref(), Some(&file));
+            names.push(file.name);
+        }
+        assert_eq!(root.find_site_file("shop", &folder, "missing").await.unwrap(), None);
     }
     assert_eq!(names, ["00001-begun", "00001-ended", "status", "00002-begun", "status"]);
 }

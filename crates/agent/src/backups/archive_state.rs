@@ -91,11 +91,14 @@ impl Archiving {
         )))
     }
 
-    /// Whether this member leads, and every repository accepts its WAL and has no gap.
-    pub(crate) fn is_complete(&self) -> bool {
-        let destinations = self.destinations.borrow();
-        !destinations.is_empty()
-            && destinations.iter().all(|it| it.is_connected() && !self.gaps().contains_key(it.name()))
+    /// Whether this member leads, and `repository` accepts its WAL.
+    pub(crate) fn is_connected(&self, repository: &str) -> bool {
+        self.destination(repository).is_some_and(|it| it.is_connected())
+    }
+
+    /// The name of the last segment of this leader's history that `repository` has.
+    pub(crate) fn last_segment(&self, repository: &str) -> Option<String> {
+        self.destination(repository)?.state().last_segment.clone()
     }
 
     pub(crate) fn is_installed(&self) -> bool {

@@ -23,31 +23,44 @@ use crate::backups::wal::{history_files, own_wal::OwnWal};
 
 const PUSHES_AT_ONCE: usize = 4;
 
+/// The directory of this copy's own tenure in one repository.
 struct OwnArchive<'a> {
     context: &'a BackupContext,
     directory: PgBackRest,
     start: &'a StartNotice,
     wal: OwnWal,
     end: Position,
+    /// The directory for the padded copies of segments that are being pushed.
     copies: PathBuf,
+    /// The segments that the last listing has shown.
     listed: BTreeSet<String>,
 }
 
-fn repositories(context: &Context) -> anyhow::Result<(Vec<Repository>, Box<StartNotice>)> {
+pub(super) fn written_repositories(context: &Context) -> anyhow::Result<Vec<Repository>> {
     let all: Vec<_> = context.settings()?.backup.iter().flat_map(api::Backup::written).cloned().collect();
     ensure!(!all.is_empty(), "spec.backup has no repository to write to");
-    Ok((all, context.promise.get().site.copy.context("this member's data is from before spec.site")?))
+    Ok(all)
 }
 
+fn notice_of_copy(context: &Context) -> anyhow::Result<Box<StartNotice>> {
+    context.promise.get().site.copy.context("this member's data is from before spec.site")
+}
+
+/// Archives the finished segments in every repository, and keeps the rest for the end notice.
 /// PostgreSQL begins a new segment for its shutdown checkpoint, so all commits lie in finished ones (P23).
 pub(super) async fn archive_for_switchover(context: &Context, end: Position) -> anyhow::Result<()> {
-    let ((all, start), size) = (repositories(context)?, context.server.segment_size().await?);
+    let all = written_repositories(context)?;
+    let start = notice_of_copy(context)?;
+    let size = context.server.segment_size().await?;
     let used = end.lsn.0 - size.start(end.lsn).0;
     ensure!(used <= PAGE, "the last segment holds more than the shutdown checkpoint");
     let start = &*start;
     let pushes = all.iter().map(|spec| async move {
-        ensure!(!context.backups.archiving.gaps().contains_key(&spec.name), "see the condition ArchiveGap");
-        OwnArchive::open(&context.backups, spec, start, end).await?.complete(size.segment(end.lsn)).await
+        let name = &spec.name;
+        let has_gap = context.backups.archiving.gaps().contains_key(name);
+        ensure!(!has_gap, "the repository {name} lacks WAL; see the condition ArchiveGap");
+        let mut archive = OwnArchive::open(&context.backups, spec, start, end).await?;
+        archive.complete(size.segment(end.lsn)).await.with_context(|| format!("repository {name}"))
     });
     try_join_all(pushes).await?;
     let mut tail =
@@ -57,8 +70,11 @@ pub(super) async fn archive_for_switchover(context: &Context, end: Position) -> 
     Ok(())
 }
 
+/// Makes this copy's commits restorable before it is replaced. All repositories are tried at once and the
+/// first success counts, so one that is silent or has a gap holds nothing up.
 pub(super) async fn rescue(context: &Context, end: Position) -> anyhow::Result<()> {
-    let (all, start) = repositories(context)?;
+    let all = written_repositories(context)?;
+    let start = notice_of_copy(context)?;
     let start = &*start;
     let attempts = all.iter().map(|spec| {
         Box::pin(async move {
@@ -70,8 +86,12 @@ pub(super) async fn rescue(context: &Context, end: Position) -> anyhow::Result<(
                 .map(|()| spec.name.clone())
         })
     });
-    let (repository, _) = select_ok(attempts).await.context("to give up the commits that only this site has, delete it with its volumes and its Lease, and create it anew")?;
-    tracing::info!(repository, directory = %start.tenure.directory(), %end, "saved the commits that the active site lacks");
+    let (repository, _) = select_ok(attempts).await.context(
+        "to give up the commits that only this site has, delete it with its volumes and its Lease, \
+         and create it anew",
+    )?;
+    let directory = start.tenure.directory();
+    tracing::info!(repository, %directory, %end, "saved the commits that the active site lacks");
     context
         .site
         .update(|facts| facts.rescued = Some(Rescued { tenure: start.tenure.clone(), end, repository }));
@@ -92,7 +112,7 @@ impl<'a> OwnArchive<'a> {
         Ok(Self { context, directory, start, wal, end, copies, listed: BTreeSet::new() })
     }
 
-    async fn has(&mut self, name: &str) -> anyhow::Result<bool> {
+    async fn has_segment(&mut self, name: &str) -> anyhow::Result<bool> {
         if !self.listed.contains(name) {
             self.listed =
                 self.directory.archived_beside(&Info::of_major(self.start.tenure.major), name).await?;
@@ -103,11 +123,12 @@ impl<'a> OwnArchive<'a> {
     /// Pushes the segments below `limit`, back to one that PostgreSQL knows to be archived.
     async fn complete(&mut self, limit: u64) -> anyhow::Result<()> {
         let layout = &self.context.server.layout;
-        let (fork, mut first) = (self.start.fork().map_or(0, |fork| self.wal.size.segment(fork.lsn)), limit);
+        let fork = self.start.fork().map_or(0, |fork| self.wal.size.segment(fork.lsn));
+        let mut first = limit;
         while first > fork {
             let name = self.wal.name(first - 1);
             let is_here = tokio::fs::try_exists(layout.wal().join(&name)).await?;
-            if (!is_here || is_marked_archived(layout, &name).await?) && self.has(&name).await? {
+            if (!is_here || is_marked_archived(layout, &name).await?) && self.has_segment(&name).await? {
                 break;
             }
             ensure!(is_here, "neither the archive nor this member has the segment {name}");
@@ -120,10 +141,13 @@ impl<'a> OwnArchive<'a> {
             .await
     }
 
+    /// Pushes a copy with zeros behind the last record, so that all members push the same bytes.
     async fn push(&self, number: u64) -> anyhow::Result<()> {
-        let (name, start, layout) =
-            (self.wal.name(number), number * self.wal.size.bytes(), &self.context.server.layout);
-        let (mut segment, copy) = (tokio::fs::read(layout.wal().join(&name)).await?, self.copies.join(&name));
+        let layout = &self.context.server.layout;
+        let name = self.wal.name(number);
+        let start = number * self.wal.size.bytes();
+        let copy = self.copies.join(&name);
+        let mut segment = tokio::fs::read(layout.wal().join(&name)).await?;
         zero_padding(&mut segment, Lsn(start));
         tokio::fs::write(&copy, &segment).await?;
         match self.directory.push(&copy).await {
@@ -141,6 +165,7 @@ impl<'a> OwnArchive<'a> {
         Ok(tokio::fs::remove_file(copy).await?)
     }
 
+    /// Succeeds once the directory has a backup, and every segment from there to the end of this copy.
     async fn make_restorable(mut self) -> anyhow::Result<()> {
         let info = self.directory.info().await?;
         let Some((backup, _)) = last_backup_in(&info, &self.wal.history, None) else {
@@ -159,7 +184,7 @@ impl<'a> OwnArchive<'a> {
         self.complete(limit).await?;
         for number in self.wal.size.segment(backup.lsn.start.parse()?)..limit {
             let name = self.wal.name(number);
-            ensure!(self.has(&name).await?, "the archive lacks the segment {name}");
+            ensure!(self.has_segment(&name).await?, "the archive lacks the segment {name}");
         }
         Ok(())
     }

@@ -1,207 +1,197 @@
-//! Reads the group's files in one store, and writes those of this site. No store delays another.
+//! Reads the group's files in one store, and writes those of this site.
+//!
+//! No store delays another, and no write delays a read: a site whose store throttles writes must still learn
+//! at once that it was replaced.
 
-use std::collections::BTreeMap;
+mod look;
+mod publisher;
+
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
 use api::Repository;
-use backup::{PgBackRest, SiteFile};
-use futures::future::join_all;
 use ha::Instant;
-use ha::site::Notices;
+use tokio::time::{sleep, timeout};
 
 use super::SiteConfig;
 use super::archive::Store;
 use super::duties::Duties;
-use super::group::Listing;
-use super::report::{self, SiteReport, Standing};
+use super::group::folder::Folder;
+use super::group::{Listing, StoreFacts};
 use crate::acts::context::Context;
 use crate::clock;
+use look::{Look, LookDepth};
 
-const LIST_INTERVAL: Duration = Duration::from_secs(5);
-const REPORT_INTERVAL: Duration = Duration::from_secs(15);
+const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const HURRIED_INTERVAL: Duration = Duration::from_secs(1);
+/// A look that has failed is repeated this soon while a decision waits for it.
+const RETRY_INTERVAL: Duration = Duration::from_secs(2);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(60);
+/// A store counts as failing after this long without an answer. pgBackRest itself takes up to a minute.
+const SILENCE: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(250);
 const STATUS: &str = "status";
 
-struct Exchange<'a> {
-    context: &'a Context,
-    group: &'a str,
-    store: Store,
-    listed_at: Option<Instant>,
-    read: BTreeMap<SiteFile, String>,
-    /// The folder and the name of each file that the store is known to have.
-    present: Vec<(String, String)>,
-    reported: Option<(Instant, Standing)>,
+pub(super) async fn keep_exchanging(context: Arc<Context>, config: Arc<SiteConfig>, spec: Repository) {
+    let link = StoreLink { context: &context, config: &config, spec: &spec };
+    tokio::join!(Box::pin(keep_looking(link)), Box::pin(publisher::keep_publishing(link)));
 }
 
-pub(super) async fn keep_exchanging(context: Arc<Context>, config: Arc<SiteConfig>, spec: Repository) {
-    let (name, store) = (spec.name.clone(), Store::new(spec, "site"));
-    let mut exchange = Exchange {
-        context: &context,
-        group: &config.group,
-        store,
-        listed_at: None,
-        read: BTreeMap::new(),
-        present: Vec::new(),
-        reported: None,
-    };
-    let (mut duties, mut promises, mut last_error) =
-        (context.site.duties.subscribe(), context.promise.subscribe(), None);
-    loop {
-        let now = *duties.borrow_and_update();
-        let error = Box::pin(exchange.run_due(&config, now)).await.err().map(|error| format!("{error:#}"));
-        if error != last_error {
-            tracing::info!(repository = name, error, "the access to the files of the sites has changed");
-            context
-                .site
-                .update(|facts| facts.group.stores.entry(name.clone()).or_default().error.clone_from(&error));
-            last_error = error;
+/// What the reader and the writer of one store share.
+#[derive(Clone, Copy)]
+struct StoreLink<'a> {
+    context: &'a Context,
+    config: &'a SiteConfig,
+    spec: &'a Repository,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum StoreAccess {
+    Read,
+    Write,
+}
+
+impl StoreLink<'_> {
+    fn facts_show(self, holds: impl FnOnce(&StoreFacts) -> bool) -> bool {
+        self.context.site.facts.borrow().group.stores.get(&self.spec.name).is_some_and(holds)
+    }
+
+    fn update(self, change: impl FnOnce(&mut StoreFacts)) {
+        let name = self.spec.name.clone();
+        self.context.site.update(|facts| change(facts.group.stores.entry(name).or_default()));
+    }
+
+    /// Awaits `work`, and meanwhile reports a store that does not answer. A slow answer still counts.
+    async fn report_silence<T>(self, access: StoreAccess, work: impl Future<Output = T>) -> T {
+        let mut work = Box::pin(work);
+        if let Ok(outcome) = timeout(SILENCE, &mut work).await {
+            return outcome;
         }
-        if last_error.is_some() {
-            exchange.store.is_failing = true;
-            tokio::time::sleep(if now.hurries { HURRIED_INTERVAL } else { LIST_INTERVAL }).await;
+        if self.facts_show(|facts| access.error_in(facts).is_none()) {
+            self.set_error(access, Some("it does not answer".to_owned()));
+        }
+        work.await
+    }
+
+    fn set_error(self, access: StoreAccess, error: Option<String>) {
+        if self.facts_show(|facts| access.error_in(facts) == error.as_ref()) {
+            return;
+        }
+        let repository = self.spec.name.as_str();
+        tracing::info!(repository, ?access, error, "the access to the files of the sites has changed");
+        self.update(|facts| match access {
+            StoreAccess::Read => facts.read_error = error,
+            StoreAccess::Write => facts.write_error = error,
+        });
+    }
+}
+
+impl StoreAccess {
+    fn error_in(self, facts: &StoreFacts) -> Option<&String> {
+        match self {
+            Self::Read => facts.read_error.as_ref(),
+            Self::Write => facts.write_error.as_ref(),
+        }
+    }
+}
+
+/// Whether work that last began at `last` must begin now, so that at most `usual` lies between the two.
+fn is_due(last: Instant, usual: Duration, duties: Duties) -> bool {
+    clock::now().since(last) >= if duties.hurries { HURRIED_INTERVAL } else { usual.saturating_sub(TICK) }
+}
+
+struct GroupReader<'a> {
+    link: StoreLink<'a>,
+    store: Store,
+    listing: Listing,
+    /// When the last look began, whether it succeeded or not.
+    tried_at: Option<Instant>,
+    /// When the last look began that has listed all folders.
+    all_listed_at: Option<Instant>,
+    swept_at: Instant,
+}
+
+async fn keep_looking(link: StoreLink<'_>) {
+    let mut reader = GroupReader {
+        link,
+        store: Store::new(link.spec.clone(), "site"),
+        listing: Listing::default(),
+        tried_at: None,
+        all_listed_at: None,
+        swept_at: clock::now(),
+    };
+    let mut changes = link.context.site.duties.subscribe();
+    loop {
+        let duties = *changes.borrow_and_update();
+        if let Some(depth) = reader.due_look(duties) {
+            let outcome = link.report_silence(StoreAccess::Read, reader.look(depth)).await;
+            if let Err(error) = outcome {
+                reader.store.is_failing = true;
+                link.set_error(StoreAccess::Read, Some(format!("{error:#}")));
+            }
         }
         tokio::select! {
-            () = tokio::time::sleep(TICK) => {}
-            _ = duties.changed() => {}
-            _ = promises.changed() => {}
+            () = sleep(TICK) => {}
+            _ = changes.changed() => {}
         }
     }
 }
 
-/// Names sort as the notices of one folder rank.
-fn file_name(notices: &Notices) -> String {
-    format!("{:05}-{}", notices.start.tenure.number, if notices.end.is_some() { "ended" } else { "begun" })
-}
-
-impl Exchange<'_> {
-    async fn run_due(&mut self, config: &SiteConfig, duties: Duties) -> anyhow::Result<()> {
-        let is_due = |last: Instant, usual| {
-            clock::now().since(last) >= if duties.hurries { HURRIED_INTERVAL } else { usual }
+impl GroupReader<'_> {
+    fn due_look(&self, duties: Duties) -> Option<LookDepth> {
+        let Some(tried_at) = self.tried_at.filter(|at| Some(*at) >= duties.orders.list_after) else {
+            return Some(LookDepth::AllFolders);
         };
-        let has_listed = self.listed_at.is_some();
-        // A store that refuses writes must still be read.
-        let written = if duties.is_reporter && has_listed { self.write_notices().await } else { Ok(()) };
-        if self.listed_at.is_none_or(|at| {
-            Some(at) < duties.orders.list_after || (duties.polls && is_due(at, LIST_INTERVAL))
-        }) {
-            self.list().await?;
-        }
-        written?;
-        let report = duties.is_reporter.then(|| report::compose(self.context, config)).flatten();
-        if let Some(report) = report.filter(|new| {
-            self.reported
-                .as_ref()
-                .is_none_or(|(at, old)| *old != new.standing || is_due(*at, REPORT_INTERVAL))
-        }) && let Some(folder) = self.own_folder()
-        {
-            self.write(&folder, STATUS, &report).await?;
-            self.reported = Some((clock::now(), report.standing));
-        }
-        Ok(())
-    }
-
-    /// pgBackRest writes only beside a data directory.
-    fn own_folder(&self) -> Option<String> {
-        let promise = self.context.promise.get();
-        let is_settled = promise.has_whole_copy() && self.context.upgrade.get().converted.is_none();
-        promise.tenure().filter(|_| is_settled).map(|copy| format!("{}-{}", promise.cluster_uid, copy.major))
-    }
-
-    /// Only a record on the volume counts, because a lost Lease is restored from those.
-    async fn write_notices(&mut self) -> anyhow::Result<()> {
-        let Some(site) = self.context.promise.get().last_record.and_then(|record| record.site) else {
-            return Ok(());
-        };
-        let tenure = &site.notices.start.tenure;
-        let file = (format!("{}-{}", tenure.cluster_uid, tenure.major), file_name(&site.notices));
-        if self.own_folder().as_ref() == Some(&file.0) && !self.present.contains(&file) {
-            self.write(&file.0, &file.1, &site.notices).await?;
-            tracing::info!(repository = self.store.name(), notice = file.1, "told the partner site");
-            self.present.push(file);
-            self.listed_at = self.listed_at.filter(|_| !site.progress.is_unconfirmed());
-        }
-        Ok(())
-    }
-
-    async fn write(
-        &mut self,
-        folder: &str,
-        name: &str,
-        content: &(impl serde::Serialize + Sync),
-    ) -> anyhow::Result<()> {
-        let root = self.store.open(&self.context.backups).await?;
-        Ok(root.write_site_file(self.group, folder, name, serde_json::to_string(content)?).await?)
-    }
-
-    async fn list(&mut self) -> anyhow::Result<()> {
-        let (began, root) = (clock::now(), self.store.open(&self.context.backups).await?);
-        let files = root.list_site_files(self.group).await?;
-        self.present = files.iter().map(|file| (file.folder.clone(), file.name.clone())).collect();
-        let mut listing = Listing { began, is_empty: files.is_empty(), ..Listing::default() };
-        if listing.is_empty {
-            listing.other_groups = root.list_groups().await?;
-        }
-        let own = self.own_folder();
-        let wanted =
-            files.into_iter().filter(|file| file.name != STATUS || own.as_ref() != Some(&file.folder));
-        // Later names replace earlier ones.
-        let newest: BTreeMap<_, _> =
-            wanted.map(|file| ((file.folder.clone(), file.name == STATUS), file)).collect();
-        let contents = join_all(newest.values().map(|file| self.read_file(&root, file))).await;
-        self.read.clear();
-        let mut outcome = Ok(());
-        for (file, content) in newest.into_values().zip(contents) {
-            let added =
-                content.map_err(Into::into).and_then(|content| self.add_file(&mut listing, file, content));
-            outcome = outcome.and(added);
-        }
-        listing.is_partial = outcome.is_err();
-        // A corrected key is read with the next listing.
-        self.store.is_failing = !listing.unsigned.is_empty();
-        self.listed_at = outcome.is_ok().then_some(began).or(self.listed_at);
-        self.context.site.update(|facts| {
-            facts.group.stores.entry(self.store.name().to_owned()).or_default().listing = Some(listing);
-        });
-        outcome
-    }
-
-    fn add_file(
-        &mut self,
-        listing: &mut Listing,
-        file: SiteFile,
-        content: Option<String>,
-    ) -> anyhow::Result<()> {
-        let Some(content) = content else {
-            listing.unsigned.insert(file.folder);
-            return Ok(());
-        };
-        let unreadable =
-            || format!("the file {} in {} is of a newer agent; upgrade this site", file.name, file.folder);
-        if file.name == STATUS {
-            listing.reports.push(serde_json::from_str::<SiteReport>(&content).with_context(unreadable)?);
+        let site = self.link.context.protocol.last_known_record().and_then(|record| record.site);
+        let is_unconfirmed = site.is_some_and(|site| site.progress.is_unconfirmed());
+        let has_failed = self.link.facts_show(|facts| facts.read_error.is_some());
+        let has_written =
+            self.link.facts_show(|facts| facts.written_notice.as_ref().is_some_and(|(at, _)| *at > tried_at));
+        // The first clients wait for two looks that show our notice.
+        let may_confirm = is_unconfirmed && !has_failed && (has_written || !self.listing.is_repeated);
+        let is_awaited = self.all_listed_at < duties.orders.list_after;
+        let interval = if is_awaited { RETRY_INTERVAL } else { LOOK_INTERVAL };
+        let is_regular = (duties.polls || has_failed || is_awaited) && is_due(tried_at, interval, duties);
+        let depth = if is_unconfirmed || is_awaited {
+            LookDepth::AllFolders
+        } else if clock::now().since(self.swept_at) >= SWEEP_INTERVAL {
+            LookDepth::Sweep
         } else {
-            listing
-                .notices
-                .insert(file.folder.clone(), serde_json::from_str(&content).with_context(unreadable)?);
-        }
-        self.read.insert(file, content);
-        Ok(())
+            LookDepth::LiveFolders
+        };
+        (may_confirm || is_regular).then_some(depth)
     }
 
-    async fn read_file(&self, root: &PgBackRest, file: &SiteFile) -> Result<Option<String>, backup::Error> {
-        match self.read.get(file) {
-            Some(known) => Ok(Some(known.clone())),
-            None => root.read_site_file(self.group, file).await,
+    /// Publishes what it could read, also if that is not all. It fails if the store lists nothing.
+    async fn look(&mut self, depth: LookDepth) -> anyhow::Result<()> {
+        let StoreLink { context, config, .. } = self.link;
+        let began = clock::now();
+        self.tried_at = Some(began);
+        let root = self.store.open(&context.backups).await?;
+        let own_uid = context.promise.get().cluster_uid;
+        let look =
+            Look { root: &root, group: &config.group, own_uid: &own_uid, known: &self.listing, began, depth };
+        let (listing, error) = look.read_group().await?;
+        match depth {
+            LookDepth::AllFolders if error.is_none() => self.all_listed_at = Some(began),
+            LookDepth::Sweep => self.swept_at = began,
+            LookDepth::AllFolders | LookDepth::LiveFolders => {}
         }
+        // The next look then reads the Secrets again, and so finds a corrected key.
+        self.store.is_failing = error.is_some() || !listing.folders.values().all(Folder::is_sound);
+        self.listing = listing.clone();
+        // A promotion that saw the new listing beside an old error would be refused.
+        self.link.set_error(StoreAccess::Read, error);
+        self.link.update(|facts| facts.listing = Some(listing));
+        Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::acts::site::group::notice_name;
+    use crate::acts::site::report::SiteReport;
     use crate::samples::{assert_kept, files_below, read};
 
     #[test]
@@ -214,9 +204,9 @@ mod tests {
             let content = signed["content"].as_str().unwrap();
             let name = sample.file_stem().unwrap().to_str().unwrap();
             if name == STATUS {
-                assert_kept::<report::SiteReport>(&sample, content);
+                assert_kept::<SiteReport>(&sample, content);
             } else {
-                assert_eq!(file_name(&assert_kept(&sample, content)), name);
+                assert_eq!(notice_name(&assert_kept(&sample, content)), name);
             }
         }
     }

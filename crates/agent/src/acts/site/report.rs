@@ -114,7 +114,7 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
         time: Timestamp::now(),
         standing,
         position: measured.position,
-        due: measured.due.or(segment),
+        due: measured.due.or(segment).map(|due| context.site.facts.borrow().group.past_gap(due)),
         last_commit: measured.last_commit,
     })
 }
