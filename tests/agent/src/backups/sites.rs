@@ -5,6 +5,7 @@ mod disaster;
 mod fixture;
 mod mistakes;
 mod mixed_releases;
+mod real_stores;
 mod shared_store;
 mod switchover;
 
@@ -29,6 +30,12 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
         long_test("running-partner", SMALLEST, disaster::running_partner_stops),
         long_test("mistakes", SMALLEST, mistakes::make_no_second_database),
+        long_test("idle-requests", Size { members: 3, stores: 1 }, real_stores::idle_pair_lists_little),
+        long_test("failing-writes", SMALLEST, real_stores::failing_writes_delay_no_look),
+        long_test("doubtful-reports", SMALLEST, real_stores::late_or_damaged_report_is_no_silence),
+        long_test("namesake", SMALLEST, real_stores::second_cluster_of_a_name_is_a_conflict),
+        long_test("early-refusal", TWO_STORES, real_stores::switchover_refuses_before_it_stops),
+        long_test("half-the-stores", TWO_STORES, real_stores::silent_store_blocks_no_copy_or_rescue),
     ];
     trials.into_iter()
 }
