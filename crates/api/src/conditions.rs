@@ -260,6 +260,8 @@ pub mod reasons {
     pub const VERSION_TOO_OLD: &str = "VersionTooOld";
     /// `logicalReplication` was switched off, but stays in effect until all logical slots are dropped.
     pub const SLOTS_REMAIN: &str = "SlotsRemain";
+    /// `spec.site` was removed, and the members have yet to check that the partner has not taken over.
+    pub const LEAVING_GROUP: &str = "LeavingGroup";
     /// This is the standby site.
     pub const STANDBY_SITE: &str = "StandbySite";
     /// The site's group has files of another database or key.

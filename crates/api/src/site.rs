@@ -1,5 +1,6 @@
 //! Standby sites: `spec.site`, `status.site`, their requests, and what the members are told.
 
+mod promotion;
 mod requests;
 mod status;
 
@@ -9,6 +10,7 @@ use serde::{Deserialize, Serialize};
 use crate::Duration;
 use crate::duration::cel_between;
 
+pub use promotion::describe_time;
 pub use requests::{SitePromote, SiteSwitchover};
 pub use status::{
     AbandonedCommits, PromotionStep, SitePromotion, SiteRole, SiteState, SiteStatus, SiteWarning,
