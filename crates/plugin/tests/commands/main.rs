@@ -8,4 +8,5 @@ mod mock;
 mod queries;
 mod restore;
 mod silence;
+mod site;
 mod upgrade;

@@ -5,6 +5,7 @@ use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
 use std::process::Command;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
@@ -31,6 +32,9 @@ pub(crate) struct Mock {
     pub(crate) patches: Arc<Mutex<Vec<Value>>>,
     /// What `status.upgrade` is after each patch.
     pub(crate) upgrades: Vec<Value>,
+    /// What the reads of the cluster return after a patch, one by one. The last entry stays.
+    pub(crate) after_patch: Vec<Value>,
+    pub(crate) reads_after_patch: Arc<AtomicUsize>,
 }
 
 fn id(ordinal: u64) -> ha::MemberId {
@@ -86,6 +90,8 @@ impl Mock {
             required_headers: &[],
             patches: Arc::default(),
             upgrades: Vec::new(),
+            after_patch: Vec::new(),
+            reads_after_patch: Arc::default(),
         }
     }
 
@@ -136,6 +142,7 @@ impl Mock {
                 json!({"metadata": {}, "items": times.iter().map(lease).collect::<Vec<_>>()})
             }
             [.., "postgresclusters"] => json!({"metadata": {}, "items": [self.cluster]}),
+            [.., "postgresclusters", _] if head[0].starts_with("GET") => self.read_cluster(),
             [.., "postgresclusters", _] => self.patched_cluster(),
             [.., "pods"] => json!({"metadata": {}, "items": self.pods}),
             [.., "persistentvolumeclaims"] => json!({"metadata": {}, "items": self.claims}),
@@ -147,6 +154,14 @@ impl Mock {
             _ => return write!(stream, "HTTP/1.0 404 X\r\n\r\n"),
         };
         write!(stream, "HTTP/1.0 200 X\r\ndate: Thu, 24 Dec 2026 15:30:00 GMT\r\n\r\n{body}")
+    }
+
+    fn read_cluster(&self) -> Value {
+        let is_patched = !self.patches.lock().unwrap().is_empty();
+        let Some(last) = self.after_patch.last().filter(|_| is_patched) else {
+            return self.patched_cluster();
+        };
+        self.after_patch.get(self.reads_after_patch.fetch_add(1, Ordering::Relaxed)).unwrap_or(last).clone()
     }
 
     fn patched_cluster(&self) -> Value {

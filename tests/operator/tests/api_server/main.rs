@@ -44,6 +44,7 @@ mod requests;
 mod role_secret;
 mod roll_out;
 mod services;
+mod sites;
 mod slices;
 mod specs;
 mod stale;
