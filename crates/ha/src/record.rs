@@ -267,15 +267,20 @@ impl Record {
 
     /// Whether the records have the same epoch and generation but differ, which means that one was edited by
     /// hand. The comparison ignores `written`. It also ignores `lease_uid`, which a writer may not know, and
-    /// `switched_over`, which is lost if an older operator restores the record.
+    /// `switched_over`, which is lost if an older operator restores the record. Likewise it ignores the parts
+    /// of `site` that an older agent drops from its copy.
     pub fn contradicts(&self, other: &Self) -> bool {
         let same_write =
             self.generation > 0 && (self.epoch, self.generation) == (other.epoch, other.generation);
-        let other = Self {
+        let mut other = Self {
             lease_uid: self.lease_uid.clone(),
             switched_over: self.switched_over.clone(),
             ..other.without_renewal()
         };
+        if let Some((theirs, ours)) = other.site.as_mut().zip(self.site.as_ref()) {
+            theirs.has_left = ours.has_left;
+            theirs.answer.clone_from(&ours.answer);
+        }
         same_write && self.without_renewal() != other
     }
 

@@ -91,3 +91,10 @@ fn a_site_returns_when_the_removal_is_taken_back() {
 fn a_removal_under_an_older_operator_is_noted() {
     assert_eq!(written_has_left(&first_decision(&leader(false, None))), Some(true));
 }
+
+#[test]
+fn the_copy_of_an_older_agent_does_not_contradict_the_record() {
+    let [written, kept] = [true, false]
+        .map(|has_left| Record { generation: 7, ..leader(has_left, None).newest_record().unwrap().clone() });
+    assert!(!written.contradicts(&kept) && !kept.contradicts(&written));
+}
