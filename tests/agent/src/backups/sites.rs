@@ -1,6 +1,7 @@
 //! Tests of two sites. Each has its own API server and CA, so they can only talk through the stores.
 
 pub(crate) mod bench;
+mod departure;
 mod disaster;
 mod fixture;
 mod mistakes;
@@ -27,6 +28,7 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
             .with_kind("backup-tools long released-agent"),
         long_test("killed-agents", SMALLEST, switchover::survives_a_kill_at_each_step),
         long_test("store-away", SMALLEST, switchover::outlasts_a_lost_store),
+        long_test("site-removed", TWO_STORES, departure::only_the_successor_leaves),
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
         long_test("running-partner", SMALLEST, disaster::running_partner_stops),
         long_test("mistakes", SMALLEST, mistakes::make_no_second_database),
