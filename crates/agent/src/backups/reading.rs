@@ -3,5 +3,6 @@
 pub(crate) mod backup_files;
 pub(crate) mod chain;
 pub(crate) mod directories;
+pub(crate) mod lineage;
 pub(crate) mod read_ahead;
 pub(crate) mod source;

@@ -34,6 +34,7 @@ use crate::acts::context::Context;
 use crate::acts::stop;
 use crate::backups::directory_name;
 use crate::backups::reading::backup_files::BackupCopy;
+use crate::backups::reading::lineage::end_of;
 use crate::backups::reading::source::{self, Retries, Source};
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
@@ -47,8 +48,8 @@ const REPORT_PAUSE: Duration = Duration::from_secs(2);
 
 const CORRECT_SOURCE: &str = "correct spec.bootstrap.restore or spec.backup";
 
-/// Creates the data directory, and leaves PostgreSQL stopped. Gives up as soon as the spec asks for other data.
-/// Returns `None`, and creates nothing, if the restore is optional and the cluster has no backup.
+/// Creates the data directory, and leaves PostgreSQL stopped. Gives up as soon as the spec asks for other
+/// data. Returns `None`, and creates nothing, if the restore is optional and the cluster has no backup.
 pub(super) async fn restore(
     context: &Context,
     wanted: &MemberSettings,
@@ -98,19 +99,13 @@ async fn restore_and_verify(
     let selected = Box::pin(selection::select(context, wanted, restore)).await.context(CORRECT_SOURCE)?;
     let Some(selected) = selected else { return Ok(None) };
     let source =
-        Source::open(&context.backups, &context.act_progress, source::repository(wanted)?, &selected.uid)
-            .await
-            .context(CORRECT_SOURCE)?;
-    let info = source.repository.info().await.context(CORRECT_SOURCE)?;
+        Box::pin(open_source(context, wanted, restore, &selected.uid)).await.context(CORRECT_SOURCE)?;
+    let info = source.info().await.context(CORRECT_SOURCE)?;
     // Report a mistake in the target before waiting for the original.
-    let size = Box::pin(fit::check_source(&source.repository, &info, restore, binaries.major()))
-        .await?
-        .backup
-        .info
-        .size;
+    let size = Box::pin(fit::check_source(&source, &info, restore, binaries.major())).await?.backup.info.size;
     let _expected = room::wait_for_room(&context.server, &context.act_progress, size).await?;
     let original = original::await_report(context, restore, &source.repository).await?;
-    let info = source.repository.info().await.context(CORRECT_SOURCE)?;
+    let info = source.info().await.context(CORRECT_SOURCE)?;
 
     let (plan, mut end) =
         replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
@@ -131,7 +126,8 @@ async fn restore_and_verify(
     if let Some(before) = dropped_database::find_position(context, binaries, &source, &plan, &end).await? {
         tracing::info!(%before, "the recovery ended within DROP DATABASE, so it is repeated up to that");
         stop::stop_postgres(context, StopMode::Fast).await?;
-        let (lsn, timeline) = (Some(before.to_string()), Some(plan.timeline));
+        let lsn = Some(before.to_string());
+        let timeline = Some(plan.timeline);
         let target = Some(RestoreTarget { lsn, timeline, exclusive: true, ..RestoreTarget::default() });
         let again = Restore { target, ..restore.clone() };
         let (plan, earlier) = replay(context, binaries, &source, info.clone(), &again, None).await?;
@@ -161,6 +157,26 @@ async fn restore_and_verify(
     Ok(Some(Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored }))
 }
 
+/// Opens the directory, and those from before takeovers if it has no backup for this restore.
+async fn open_source<'a>(
+    context: &'a Context,
+    wanted: &'a MemberSettings,
+    restore: &Restore,
+    directory: &str,
+) -> anyhow::Result<Source<'a>> {
+    let repository = source::repository(wanted)?;
+    let mut source = Source::open(&context.backups, &context.act_progress, repository, directory).await?;
+    let timeline = restore.target.as_ref().and_then(|target| target.timeline);
+    let suffices = |info: &Info| {
+        // Two sites can use one timeline ID, so an earlier timeline is looked for only in the named
+        // directory.
+        let is_newest_history = info.newest_timeline().is_some_and(|it| timeline.unwrap_or(it) == it);
+        !is_newest_history || RestorePlan::new(info, restore, Timestamp::now()).is_ok()
+    };
+    source.reach_back(suffices).await?;
+    Ok(source)
+}
+
 /// Copies a backup and replays the archive on it. Leaves PostgreSQL running.
 async fn replay(
     context: &Context,
@@ -170,7 +186,8 @@ async fn replay(
     restore: &Restore,
     original: Option<&OriginalPosition>,
 ) -> anyhow::Result<(RestorePlan, ReplayEnd)> {
-    let (fresh, data) = (context.server.layout.unfinished_data(), context.server.layout.data());
+    let fresh = context.server.layout.unfinished_data();
+    let data = context.server.layout.data();
     let earlier = data.clone();
     tokio::task::spawn_blocking(move || durable::remove_tree(&earlier)).await??;
     let plan = Box::pin(copy_backup(context, source, info, restore)).await.context(CORRECT_SOURCE)?;
@@ -203,10 +220,16 @@ async fn copy_backup(
     tracing::info!(backup = plan.backup.label, timeline = plan.timeline, "restoring");
     let fresh = context.server.layout.unfinished_data();
     let copy = BackupCopy::begin(fresh, &plan.backup, "copying the backup", &context.act_progress).await?;
+    // pgBackRest looks for the timeline's history beside the backup, and an earlier directory lacks that.
+    let own_timeline = end_of(&plan.backup)?.timeline;
+    let (directory, timeline) = match source.earlier_with(own_timeline) {
+        Some(earlier) => (&earlier.repository, own_timeline.0),
+        None => (&source.repository, plan.timeline),
+    };
     let mut retries = Retries::default();
     loop {
         let copied = tokio::select! {
-            copied = copy.run(&source.repository, plan.timeline, restore.processes) => copied,
+            copied = copy.run(directory, timeline, restore.processes) => copied,
             never = source.explain_stalls() => match never {},
         };
         let Err(error) = copied else { return Ok(plan) };

@@ -1,15 +1,19 @@
 //! The repository that a restore reads, and the retries with which the restore outlasts a failing store.
 //!
-//! pgBackRest's errors do not tell reliably whether a file is damaged or the store is away. So after a failure,
-//! the repository is asked for its list of backups. A failure counts against the file only if that works.
+//! pgBackRest's errors do not tell reliably whether a file is damaged or the store is away. So after a
+//! failure, the repository is asked for its list of backups. A failure counts against the file only if that
+//! works.
 
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::{MemberSettings, Repository};
 use backup::{Info, PgBackRest};
-use ha::Instant;
+use ha::{Instant, Timeline};
 
+use super::lineage::{EarlierDirectory, Lineage, timeline_of};
 use crate::acts::act_progress::ActProgress;
 use crate::backups::{BackupContext, open};
 
@@ -22,13 +26,15 @@ const STALL_NOTICED_AFTER: Duration = Duration::from_secs(15);
 /// A store that is away for longer is reported as a problem. The restore still waits for it.
 const TOLERATED_OUTAGE: Duration = Duration::from_secs(600);
 
-/// The directory of the original cluster in a repository.
+/// The directory of the original cluster in a repository, and the earlier ones that the restore needs.
 pub(crate) struct Source<'a> {
     context: &'a BackupContext,
     progress: &'a ActProgress,
     spec: &'a Repository,
     cluster: String,
     pub(crate) repository: PgBackRest,
+    /// The oldest comes first.
+    earlier: Vec<EarlierDirectory>,
 }
 
 /// The failures of one operation.
@@ -55,7 +61,68 @@ impl<'a> Source<'a> {
         cluster: &str,
     ) -> anyhow::Result<Self> {
         let repository = open(context, spec, Some(cluster), SUBDIRECTORY).await?;
-        Ok(Self { context, progress, spec, cluster: cluster.to_owned(), repository })
+        Ok(Self { context, progress, spec, cluster: cluster.to_owned(), repository, earlier: Vec::new() })
+    }
+
+    /// Adds the directories from before takeovers, the newest first, until [`Self::info`] `suffices`.
+    pub(crate) async fn reach_back(&mut self, suffices: impl Fn(&Info) -> bool) -> anyhow::Result<()> {
+        let own = self.repository.info().await?;
+        let root = open(self.context, self.spec, None, SUBDIRECTORY).await?;
+        let mut lineage = Lineage::new(root, &self.cluster);
+        while !suffices(&self.with_earlier_backups(own.clone())) {
+            let previous = lineage.read_previous().await;
+            let previous = previous.context("the backups from before a site's takeover cannot be read")?;
+            let Some(previous) = previous else { break };
+            self.earlier.insert(0, previous);
+        }
+        Ok(())
+    }
+
+    /// The archive of the newest directory, with the backups of all.
+    pub(crate) async fn info(&self) -> Result<Info, backup::Error> {
+        Ok(self.with_earlier_backups(self.repository.info().await?))
+    }
+
+    fn with_earlier_backups(&self, own: Info) -> Info {
+        let earlier = self.earlier.iter().flat_map(|it| it.info.backup.iter().cloned());
+        Info { backup: earlier.chain(own.backup).collect(), archive: own.archive }
+    }
+
+    /// The earlier directory in which the history has this timeline. A takeover always begins a timeline.
+    pub(crate) fn earlier_with(&self, timeline: Timeline) -> Option<&EarlierDirectory> {
+        self.earlier.iter().find(|it| timeline <= it.fork.timeline)
+    }
+
+    /// The only directory to ask for this file of the archive. In another, that name may hold abandoned WAL.
+    pub(crate) fn directory_of(&self, file: &str) -> &PgBackRest {
+        let earlier = timeline_of(file).and_then(|timeline| self.earlier_with(timeline));
+        earlier.map_or(&self.repository, |it| &it.repository)
+    }
+
+    pub(crate) fn oldest_directory(&self) -> &PgBackRest {
+        self.earlier.first().map_or(&self.repository, |it| &it.repository)
+    }
+
+    /// The last archived segment of each of these timelines. All that a replaced site has archived after its
+    /// fork counts for the timeline of that fork.
+    pub(crate) async fn last_segments(
+        &self,
+        info: &Info,
+        timelines: RangeInclusive<u32>,
+    ) -> Result<BTreeMap<u32, String>, backup::Error> {
+        let mut found = self.repository.last_segments(info, timelines.clone()).await?;
+        for earlier in &self.earlier {
+            let listed =
+                earlier.repository.last_segments(&earlier.info, *timelines.start()..=u32::MAX).await?;
+            for (timeline, segment) in listed {
+                let last = found.entry(timeline.min(earlier.fork.timeline.0)).or_default();
+                if segment > *last {
+                    *last = segment;
+                }
+            }
+        }
+        found.retain(|timeline, _| timelines.contains(timeline));
+        Ok(found)
     }
 
     /// Returns when the operation that failed with `error` should be tried again, however long the store is
@@ -78,7 +145,8 @@ impl<'a> Source<'a> {
         Ok(())
     }
 
-    /// Reports a store that is away while a copy runs, because pgBackRest retries for minutes before it fails.
+    /// Reports a store that is away while a copy runs, because pgBackRest retries for minutes before it
+    /// fails.
     pub(crate) async fn explain_stalls(&self) -> std::convert::Infallible {
         loop {
             let before = self.progress.advanced_at();
@@ -93,7 +161,7 @@ impl<'a> Source<'a> {
     pub(crate) async fn await_info(&self) -> (Info, bool) {
         let (progress, mut was_away) = (&self.progress, false);
         loop {
-            let error = match self.repository.info().await {
+            let error = match self.info().await {
                 Ok(info) if !info.backup.is_empty() => {
                     if was_away {
                         progress.forget_obstacle();
@@ -119,7 +187,7 @@ impl<'a> Source<'a> {
     /// unreadable.
     pub(crate) async fn fetch(&self, file: &str, to: &std::path::Path) -> anyhow::Result<bool> {
         let data = self.context.server.layout.data();
-        self.read_through_outages(|| self.repository.fetch_to(file, &data, to)).await
+        self.read_through_outages(|| self.directory_of(file).fetch_to(file, &data, to)).await
     }
 
     /// Repeats `read` for as long as [`Self::prepare_retry`] allows.

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, bail, ensure};
 use api::{MemberSettings, Restore};
-use backup::{Info, PgBackRest, RestoredFrom};
+use backup::{Info, RestoredFrom};
 use jiff::Timestamp;
 use postgres::catalog::roles::Application;
 use postgres::verification::restored::{has_application, list_applications};
@@ -10,33 +10,49 @@ use postgres::{Major, Session};
 
 use super::CORRECT_SOURCE;
 use super::plan::RestorePlan;
+use crate::backups::reading::source::Source;
 
-/// Fails unless the directory has this version and the target. The error then names the directory that the
-/// cluster had before a major upgrade.
+/// Fails unless the source has this version and the target. The error then names the directory that the
+/// cluster had before a major upgrade, or before a takeover that the restore cannot cross.
 pub(super) async fn check_source(
-    repository: &PgBackRest,
+    source: &Source<'_>,
     info: &Info,
     restore: &Restore,
     major: Major,
 ) -> anyhow::Result<RestorePlan> {
-    let plan = ensure_same_version(repository.major_version().await?, major)
+    let plan = ensure_same_version(source.repository.major_version().await?, major)
         .and_then(|()| RestorePlan::new(info, restore, Timestamp::now()).context(CORRECT_SOURCE));
     if let Err(error) = &plan
-        && let Ok(Some(name)) = repository.read_name().await
-        && let Some(RestoredFrom { cluster_uid, former_major: Some(former), .. }) = name.restored_from
+        && let Ok(Some(name)) = source.oldest_directory().read_name().await
+        && let Some(advice) = name.restored_from.as_ref().and_then(advise_earlier_directory)
     {
-        bail!(
-            "{error:#}; for the data before the major upgrade, set bootstrap.restore.clusterUid to {cluster_uid} and spec.version to {former}"
-        );
+        bail!("{error:#}; {advice}");
     }
     plan
+}
+
+fn advise_earlier_directory(link: &RestoredFrom) -> Option<String> {
+    let directory = &link.cluster_uid;
+    match link.former_major {
+        Some(former) => Some(format!(
+            "for the data before the major upgrade, set bootstrap.restore.clusterUid to {directory} and \
+             spec.version to {former}"
+        )),
+        None if link.took_over => Some(format!(
+            "the site that was active before wrote to the directory {directory}; if a repository still has \
+             it, name it in bootstrap.restore.clusterUid, which also restores commits that a promotion has \
+             abandoned"
+        )),
+        None => None,
+    }
 }
 
 fn ensure_same_version(of_backups: Option<u16>, of_image: Major) -> anyhow::Result<()> {
     let Some(of_backups) = of_backups.map(Major) else { return Ok(()) };
     ensure!(
         of_backups == of_image,
-        "the backups are of PostgreSQL {of_backups}, and this cluster runs {of_image}: set spec.version to {of_backups}, and spec.image to such an image if you name one"
+        "the backups are of PostgreSQL {of_backups}, and this cluster runs {of_image}: set spec.version to \
+         {of_backups}, and spec.image to such an image if you name one"
     );
     Ok(())
 }
@@ -56,6 +72,8 @@ pub(crate) async fn ensure_fits(session: &Session, wanted: &MemberSettings) -> a
     let has = if found.is_empty() { "no database of an application".to_owned() } else { found.join(", ") };
     let Application { owner, database } = application;
     bail!(
-        "the restored data lacks the database {database} or the role {owner}; it has {has}: set spec.bootstrap.init.database and owner as in the original; if they were dropped there, choose an earlier bootstrap.restore.target, or set bootstrap.restore.allowMissingDatabase"
+        "the restored data lacks the database {database} or the role {owner}; it has {has}: set \
+         spec.bootstrap.init.database and owner as in the original; if they were dropped there, choose an \
+         earlier bootstrap.restore.target, or set bootstrap.restore.allowMissingDatabase"
     )
 }

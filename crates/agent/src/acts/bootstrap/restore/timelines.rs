@@ -1,13 +1,14 @@
 //! Compares the timeline that a restore follows with the others in the archive.
 //!
-//! A forced promotion or an asynchronous failover abandons WAL that may already be archived. PostgreSQL replays
-//! one history and says nothing about the others, although they may have the data that the user is looking for.
+//! A forced promotion or an asynchronous failover abandons WAL that may already be archived. PostgreSQL
+//! replays one history and says nothing about the others, although they may have the data that the user is
+//! looking for.
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, ensure};
 use api::Restored;
-use backup::{BackupInfo, Info};
+use backup::Info;
 use ha::{Lsn, Position, Timeline};
 use postgres::Layout;
 use postgres::files::binaries::Binaries;
@@ -18,6 +19,7 @@ use postgres::wal::timeline_history::{self, History};
 
 use super::plan::RestorePlan;
 use super::recovery::ReplayEnd;
+use crate::backups::reading::lineage::end_of;
 use crate::backups::reading::source::Source;
 
 /// A new leader commits before it admits clients, so its first commit lies within this many segments.
@@ -38,8 +40,8 @@ pub(super) async fn complete_plan(
     Ok(plan)
 }
 
-/// Whether the plan's timeline descends from its backup. pgBackRest checks less: it looks only at the start of
-/// the backup, and takes the positions of a history file literally (B10).
+/// Whether the plan's timeline descends from its backup. pgBackRest checks less: it looks only at the start
+/// of the backup, and takes the positions of a history file literally (B10).
 pub(super) fn continues_backup(plan: &RestorePlan) -> anyhow::Result<bool> {
     let end = end_of(&plan.backup)?;
     Ok(plan.history.as_ref().is_some_and(|history| history.contains(end)))
@@ -79,7 +81,7 @@ pub(super) async fn find_abandoned(
     if plan.target.time.is_none() || first == plan.timeline {
         return Ok(found);
     }
-    let list = || source.repository.last_segments(info, first..=plan.timeline);
+    let list = || source.last_segments(info, first..=plan.timeline);
     let last_segments = source.read_through_outages(list).await?;
     let directory = layout.unfinished_data();
     let search = WalSearch { binaries, directory, timeline: end.history.timeline, segment: end.size };
@@ -146,12 +148,6 @@ async fn read_history(source: &Source<'_>, info: &Info, timeline: Timeline) -> a
     let file = timeline_history::file_name(timeline);
     let text = source.read_through_outages(|| source.repository.read_archived(info, &file)).await;
     Ok(History::parse(timeline, &text.with_context(|| format!("the archived file {file} cannot be read"))?)?)
-}
-
-fn end_of(backup: &BackupInfo) -> anyhow::Result<Position> {
-    let timeline = backup.archive.stop.as_ref().and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
-    let timeline = Timeline(timeline.context("the backup does not name its last WAL segment")?);
-    Ok(Position { timeline, lsn: backup.lsn.stop.parse()? })
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Answers PostgreSQL's `restore_command` (`crate::cli::restore_command`), which sends one request per file.
 //!
-//! The answer "missing" ends the recovery. So a request is not answered while the store is away, nor while the
-//! original cluster has written the file and not archived it yet.
+//! The answer "missing" ends the recovery. So a request is not answered while the store is away, nor while
+//! the original cluster has written the file and not archived it yet.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -90,12 +90,21 @@ impl<'a> WalFetcher<'a> {
     /// Answers requests until the socket fails.
     pub(super) async fn serve(&self) -> anyhow::Result<std::convert::Infallible> {
         let data = self.context.server.layout.data();
-        let mut reader = ReadAhead::new(&self.source.repository, &data, self.size)?;
+        let mut directory = &self.source.repository;
+        let mut reader = ReadAhead::new(directory, &data, self.size)?;
         loop {
             let mut stream = BufReader::new(self.listener.accept().await?.0);
             let mut request = String::new();
             stream.read_line(&mut request).await?;
             let (file, path) = request.trim_end().split_once(' ').context("restore_command names no file")?;
+            let wanted = self.source.directory_of(file);
+            // PostgreSQL tries each segment on every timeline, which must not discard what was fetched ahead.
+            if !std::ptr::eq(wanted, directory) && !self.plan.is_abandoned(file, self.size) {
+                // Both readers use one folder, which the old one removes when it is dropped.
+                drop(reader);
+                directory = wanted;
+                reader = ReadAhead::new(directory, &data, self.size)?;
+            }
             self.is_fetching.store(true, Ordering::Relaxed);
             let is_fetched = self.fetch(&mut reader, file, &data.join(path)).await;
             self.is_fetching.store(false, Ordering::Relaxed);
@@ -183,14 +192,16 @@ impl<'a> WalFetcher<'a> {
         let (why, tolerated) = match &original.problem {
             _ if original.stopped => (
                 format!(
-                    "{waits}, and is stopped, so only its volumes have those writes; start {} with working backups, and the restore goes on; {instead}",
+                    "{waits}, and is stopped, so only its volumes have those writes; start {} with working \
+                     backups, and the restore goes on; {instead}",
                     original.name
                 ),
                 Duration::ZERO,
             ),
             Some(problem) => (
                 format!(
-                    "{waits}, and the restore goes on once its archiving is corrected; {instead}; {} reports: {problem}",
+                    "{waits}, and the restore goes on once its archiving is corrected; {instead}; {} \
+                     reports: {problem}",
                     original.name
                 ),
                 Duration::ZERO,
