@@ -48,6 +48,8 @@ pub(crate) struct SharedSite {
 pub(crate) struct SiteFacts {
     group: Group,
     served_lately: bool,
+    checks: report::TakeoverChecks,
+    directories: report::DirectoryListings,
     feed: Feed,
     feed_error: Option<String>,
     /// The run of PostgreSQL that cannot replay what it is fed.

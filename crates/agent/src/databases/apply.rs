@@ -52,7 +52,7 @@ pub(crate) async fn apply_databases(
     run: u64,
     version: String,
 ) -> anyhow::Result<()> {
-    let wanted = read_wanted(context).await?;
+    let wanted = read_wanted(context.calls, context.namespace, context.cluster).await?;
     let mut session = ReusedSession { layout: context.layout, open: None };
     let namespaces = wanted.namespaces.as_ref();
     if let Some(namespaces) = namespaces {
@@ -114,7 +114,7 @@ async fn drop_if_still_wanted(
         }
     }
     let open = session.get().await?;
-    let newest = read_wanted(context).await?;
+    let newest = read_wanted(context.calls, context.namespace, context.cluster).await?;
     let outcome = match object {
         WantedObject::Role(role) if newest.roles.contains(role) => {
             drop_role(open, &mark.uid, &role.name).await
@@ -196,9 +196,13 @@ fn truncated(message: &impl std::fmt::Display) -> String {
 }
 
 /// Reads the wanted roles and databases. A missing Secret means that there are none.
-async fn read_wanted(context: DatabasesContext<'_>) -> anyhow::Result<WantedObjects> {
-    let name = names::databases_secret(context.cluster);
-    let secret = context.calls.get::<Secret>(context.namespace, &name).await?;
+pub(crate) async fn read_wanted(
+    calls: &Calls,
+    namespace: &str,
+    cluster: &str,
+) -> anyhow::Result<WantedObjects> {
+    let name = names::databases_secret(cluster);
+    let secret = calls.get::<Secret>(namespace, &name).await?;
     let data = secret.and_then(|secret| secret.data).unwrap_or_default();
     let Some(text) = data.get(names::DATABASES_KEY) else { return Ok(WantedObjects::default()) };
     let wanted: WantedObjects =

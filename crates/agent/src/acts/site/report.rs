@@ -1,5 +1,10 @@
 //! What a site reports to its partner, and the task that keeps `status.site` up to date.
 
+mod directories;
+mod limits;
+mod passwords;
+mod warnings;
+
 use std::collections::VecDeque;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +13,7 @@ use std::time::Duration;
 use api::PostgresClusterStatus;
 use api::settings::ClusterIdentity;
 use api::site::SiteStatus;
+use futures::future::join_all;
 use ha::site::Tenure;
 use ha::{Instant, Lsn, Position};
 use jiff::{SignedDuration, Timestamp};
@@ -20,6 +26,9 @@ use super::{SiteConfig, status};
 use crate::acts::context::Context;
 use crate::clock;
 use crate::routes::apply_status;
+pub(super) use directories::DirectoryListings;
+use warnings::Outlook;
+pub(super) use warnings::TakeoverChecks;
 
 const TICK: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -57,6 +66,8 @@ pub(super) struct Standing {
     pub(super) awaits_rescue: bool,
     /// What must be equal at both sites, each after its name for users.
     pub(super) profile: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Outlook::is_empty")]
+    pub(super) outlook: Outlook,
 }
 
 impl SiteReport {
@@ -81,10 +92,12 @@ pub(super) struct Measurements {
     last_commit: Option<Timestamp>,
 }
 
-/// `None` until the stored record has a tenure.
+/// Returns this site's report, or `None` until the stored record has a tenure.
 pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteReport> {
-    let (record, settings) = (context.promise.get().last_record?, context.settings().ok()?);
-    let (start, measured) = (record.start_notice()?, *context.site.measurements.borrow());
+    let record = context.promise.get().last_record?;
+    let settings = context.settings().ok()?;
+    let start = record.start_notice()?;
+    let measured = *context.site.measurements.borrow();
     let mut libraries = settings.postgres.shared_preload_libraries.clone();
     libraries.sort();
     let collations = if context.findings.get().collations.is_some() { "changed" } else { "unchanged" };
@@ -107,6 +120,7 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
         is_switching: measured.is_switching,
         awaits_rescue: measured.awaits_rescue,
         profile: profile.map(|(name, value)| (name.to_owned(), value)).into(),
+        outlook: context.site.facts.borrow().checks.outlook(record.is_standby_site()),
     };
     let segment =
         measured.position.zip(context.server.known_segment_size.get()).map(|(at, size)| size.start(at));
@@ -120,14 +134,25 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
 }
 
 pub(super) fn describe(context: &Context, config: &SiteConfig) -> Option<SiteStatus> {
-    let (record, own) = (context.protocol.last_known_record()?, compose(context, config));
-    Some(status::describe(config, &context.site.facts.borrow(), &record, own.as_ref()))
+    let record = context.protocol.last_known_record()?;
+    let own = compose(context, config);
+    let facts = context.site.facts.borrow();
+    let mut status = status::describe(config, &facts, &record, own.as_ref());
+    facts.checks.add_to(&mut status, facts.group.partner(&record).map(|report| &report.standing));
+    if let Some(start) = record.start_notice() {
+        let stores = config.stores.iter().map(|store| store.name.as_str());
+        status.earlier_directories =
+            directories::find_earlier(start, &record.cluster_uid, stores, &facts.directories);
+    }
+    Some(status)
 }
 
 fn served_file(layout: &Layout) -> PathBuf {
     layout.state_directory().join("site-served")
 }
 
+/// Whether this member saw a serving leader within the last minute. Its start then waits only briefly for a
+/// store.
 pub(super) fn has_served_lately(layout: &Layout) -> bool {
     served_file(layout)
         .metadata()
@@ -135,30 +160,36 @@ pub(super) fn has_served_lately(layout: &Layout) -> bool {
         .is_ok_and(|at| at.elapsed().is_ok_and(|age| age < RECENT))
 }
 
+/// The checks run beside the writes, so that a silent store does not freeze the status.
 pub(super) async fn keep_reporting(context: Arc<Context>, config: Arc<SiteConfig>) {
-    let (mut samples, mut written) = (VecDeque::new(), None::<(Instant, SiteStatus)>);
-    let without_figures = |it: &SiteStatus| SiteStatus {
-        partner_reported_at: None,
-        last_replayed_commit: None,
-        lag_bytes: None,
-        ..it.clone()
-    };
+    tokio::join!(
+        Box::pin(keep_writing_status(&context, &config)),
+        Box::pin(warnings::keep_checking(&context, &config)),
+        join_all(config.stores.iter().map(|store| directories::keep_listing(&context, store))),
+    );
+}
+
+async fn keep_writing_status(context: &Context, config: &SiteConfig) {
+    let mut samples = VecDeque::new();
+    let mut written: Option<(Instant, SiteStatus)> = None;
     loop {
         tokio::time::sleep(TICK).await;
-        if let Err(error) = measure(&context, &mut samples).await {
+        let is_reporter = context.site.duties.borrow().is_reporter;
+        let measured = if super::is_standby_site(context) {
+            samples.clear();
+            measure_replay(context, is_reporter).await
+        } else {
+            sample_leader(context, &mut samples).await
+        };
+        if let Err(error) = measured {
             tracing::debug!(error = format!("{error:#}"), "the site's position could not be measured");
         }
-        let is_reporter = context.site.duties.borrow().is_reporter;
-        let Some(new) = describe(&context, &config).filter(|_| is_reporter) else {
+        let Some(new) = describe(context, config).filter(|_| is_reporter) else {
             written = None;
             continue;
         };
-        let is_due = written.as_ref().is_none_or(|(at, old)| {
-            without_figures(old) != without_figures(&new)
-                || (*old != new && clock::now().since(*at) >= FIGURES_INTERVAL)
-        });
-        if is_due {
-            match write_status(&context, new.clone()).await {
+        if written.as_ref().is_none_or(|(at, old)| is_write_due(old, &new, clock::now().since(*at))) {
+            match write_status(context, new.clone()).await {
                 Ok(()) => written = Some((clock::now(), new)),
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "status.site could not be written");
@@ -168,36 +199,70 @@ pub(super) async fn keep_reporting(context: Arc<Context>, config: Arc<SiteConfig
     }
 }
 
-/// Every member samples the leader's position, so that a failover does not forget how far the partner should be.
-async fn measure(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>) -> anyhow::Result<()> {
-    let (measured, now, is_reporter) =
-        (*context.site.measurements.borrow(), clock::now(), context.site.duties.borrow().is_reporter);
-    if super::is_standby_site(context) {
-        samples.clear();
-        context.site.measurements.send_modify(|it| it.due = None);
-        if is_reporter && context.server.facts.get().standby_started.is_some() {
-            let commit = replay::progress(&*context.server.session().await?).await?.last_transaction;
-            context.site.measurements.send_modify(|it| it.last_commit = commit.or(it.last_commit));
-        }
-    } else if let Some(position) = measured.position.filter(|_| measured.serves)
+/// Figures change all the time, so they wait. The first time of a commit does not, because `promote` prints
+/// it.
+fn is_write_due(old: &SiteStatus, new: &SiteStatus, age: Duration) -> bool {
+    let without_figures = |it: &SiteStatus| SiteStatus {
+        partner_reported_at: None,
+        last_replayed_commit: None,
+        lag_bytes: None,
+        ..it.clone()
+    };
+    without_figures(old) != without_figures(new)
+        || (old.last_replayed_commit.is_none() && new.last_replayed_commit.is_some())
+        || (old != new && age >= FIGURES_INTERVAL)
+}
+
+async fn measure_replay(context: &Context, is_reporter: bool) -> anyhow::Result<()> {
+    let measurements = &context.site.measurements;
+    measurements.send_modify(|it| it.due = None);
+    if !is_reporter || !context.promise.get().has_whole_copy() {
+        // The time would grow stale, or describe a copy that is being replaced.
+        measurements.send_modify(|it| it.last_commit = None);
+    } else if context.server.facts.get().standby_started.is_some() {
+        let time = replay::complete_until(&*context.server.session().await?).await?;
+        measurements.send_modify(|it| it.last_commit = time);
+    }
+    Ok(())
+}
+
+/// Every member samples the leader's position, so that a failover does not forget how far the partner should
+/// be.
+async fn sample_leader(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>) -> anyhow::Result<()> {
+    let measured = *context.site.measurements.borrow();
+    let now = clock::now();
+    if let Some(position) = measured.position.filter(|_| measured.serves)
         && samples.back().is_none_or(|(at, _)| now.since(*at) >= SAMPLE_INTERVAL)
     {
         samples.push_back((now, context.server.segment_size().await?.start(position)));
         samples.retain(|(at, _)| now.since(*at) <= TOLERATED_LAG);
-        context
-            .site
-            .measurements
-            .send_modify(|it| (it.due, it.last_commit) = (samples.front().map(|(_, at)| *at), None));
+        context.site.measurements.send_modify(|it| {
+            it.due = samples.front().map(|(_, position)| *position);
+            it.last_commit = None;
+        });
         tokio::fs::write(served_file(&context.server.layout), "").await?;
     }
     Ok(())
 }
 
 async fn write_status(context: &Context, site: SiteStatus) -> anyhow::Result<()> {
-    let (settings, status) = (
-        context.settings()?,
-        PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() },
-    );
+    let settings = context.settings()?;
+    let site = if settings.report_backup_doubts { site } else { for_older_operator(site) };
+    let status = PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() };
     let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
     apply_status(&context.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
+}
+
+/// With the definitions of an operator before revision 5, these fields would make the whole write fail.
+fn for_older_operator(site: SiteStatus) -> SiteStatus {
+    SiteStatus {
+        promotion: None,
+        unread_repositories: Vec::new(),
+        repositories_without_notice: None,
+        warnings: Vec::new(),
+        earlier_directories: Vec::new(),
+        directory: None,
+        role_salts: [].into(),
+        ..site
+    }
 }

@@ -12,12 +12,15 @@ use crate::acts::stop::stop_postgres;
 use crate::acts::upkeep::passwords::apply_secrets;
 use crate::backups::major_upgrade::forget_old_archive;
 
+/// Stores that this site was replaced, so that this member does not lead again even without the API server.
 pub(super) async fn resign(context: &Context, notices: Box<Notices>) -> anyhow::Result<()> {
     tracing::warn!(by = notices.start.site, "this site was replaced, and accepts no more writes");
     context.promise.update(move |promise| promise.site.replaced_by = Some(notices)).await?;
     Ok(())
 }
 
+/// Lets this copy follow the tenure of `start`. It checks the end of the WAL again under the lock, because a
+/// copy that the feed has taken past the fork would replay the new WAL without an error, and have wrong rows.
 pub(super) async fn join(context: &Context, start: StartNotice) -> anyhow::Result<()> {
     let _wal = context.site.wal.lock().await;
     let record = context.protocol.last_known_record().filter(|it| it.start_notice() == Some(&start));
@@ -29,12 +32,14 @@ pub(super) async fn join(context: &Context, start: StartNotice) -> anyhow::Resul
     );
     let wal = context.server.layout.wal();
     if fed_files::has_timelines_above(&wal, end.timeline)? {
-        // They hold no record, but the new tenure may use their IDs, and PostgreSQL may have read their histories.
+        // They hold no record, but the new tenure may use their IDs, and PostgreSQL may have read their
+        // histories.
         stop_postgres(context, StopMode::Immediate).await?;
         run_in_order(move || fed_files::remove_timelines_above(&wal, end.timeline)).await??;
     }
     forget_old_archive(&context.backups.archiving).await?;
-    let (me, boot) = (context.member(), context.server.postmaster.boot());
+    let me = context.member();
+    let boot = context.server.postmaster.boot();
     let note = move |promise: &mut ha::Promise| {
         promise.keep(&record, &me, boot);
         promise.planted.clear();

@@ -18,7 +18,7 @@ use postgres::settings::reload::reload;
 use postgres::settings::render_names;
 
 use super::configure::parameter_floors;
-use super::passwords::{describe_coming_changes, describe_password_differences};
+use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
 use crate::acts::replication::subscriptions::describe_lowered_durability;
 use crate::acts::shadow::is_shadow;
@@ -81,13 +81,8 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     }
     let lowered_durability =
         if is_standby { Vec::new() } else { describe_lowered_durability(context, &session).await? };
-    let passwords_differ = if crate::acts::site::is_standby_site(context) {
-        describe_coming_changes(context, &session).await?
-    } else if is_standby {
-        None
-    } else {
-        describe_password_differences(context, &session).await?
-    };
+    let passwords_differ =
+        if is_standby { None } else { describe_password_differences(context, &session).await? };
     let is_rejecting = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
     let many_savepoints =
         if is_rejecting && !is_standby { find_overflowed(&session).await? } else { Vec::new() };

@@ -1,7 +1,7 @@
 //! Applies changed password Secrets on the leader, and reports passwords that were changed by SQL.
 //!
-//! `postgres::catalog::passwords` explains how the two kinds of change are distinguished. The agent opens the gate
-//! before it applies the Secrets, so that clients need not wait. Messages must never contain a password.
+//! `postgres::catalog::passwords` explains how the two kinds of change are distinguished. The agent opens the
+//! gate before it applies the Secrets, so that clients need not wait. Messages must never contain a password.
 
 use std::sync::PoisonError;
 use std::time::Duration;
@@ -64,18 +64,24 @@ pub(crate) async fn describe_password_differences(
 }
 
 /// At a standby site, names the Secrets whose passwords would replace the active site's at a takeover.
-pub(super) async fn describe_coming_changes(
+pub(crate) async fn list_differing_secrets(
     context: &Context,
     session: &Session,
-) -> anyhow::Result<Option<String>> {
-    let Some(secrets) = context.cluster_config.get().secrets() else { return Ok(None) };
-    let (settings, mut differing) = (context.settings()?, Vec::new());
+) -> anyhow::Result<Vec<String>> {
+    let secrets = context.cluster_config.get().secrets().context("the Secrets were not read yet")?;
+    let settings = context.settings()?;
+    let mut differing = Vec::new();
     for (account, password) in accounts(&settings.init.owner, &secrets) {
-        if StoredPassword::read(session, account).await?.difference(password).await.is_some() {
+        let stored = StoredPassword::read(session, account).await?;
+        let difference = stored.difference(password).await;
+        // A password that was changed by SQL stays as long as both sites have the same Secret.
+        if stored.differs_from_applied(password)
+            && matches!(difference, Some(Difference::NoPassword | Difference::Changed | Difference::Md5))
+        {
             differing.push(secret_of(&context.config.cluster, account));
         }
     }
-    Ok((!differing.is_empty()).then(|| format!("the active site has other passwords than {}, and a takeover would change them: copy its passwords into these Secrets", differing.join(" and "))))
+    Ok(differing)
 }
 
 fn secret_of(cluster: &str, account: Account<'_>) -> String {
