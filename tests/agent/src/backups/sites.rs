@@ -3,12 +3,14 @@
 pub(crate) mod bench;
 mod departure;
 mod disaster;
+mod earlier_backups;
 mod fixture;
 mod mistakes;
 mod mixed_releases;
 mod real_stores;
 mod shared_store;
 mod switchover;
+mod warnings;
 
 use anyhow::Result;
 use libtest_mimic::Trial;
@@ -30,6 +32,9 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("store-away", SMALLEST, switchover::outlasts_a_lost_store),
         long_test("site-removed", TWO_STORES, departure::only_the_successor_leaves),
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
+        long_test("warnings", SMALLEST, warnings::show_at_both_sites_until_corrected),
+        long_test("replayed-time", SMALLEST, warnings::replayed_time_outlasts_a_restart),
+        long_test("earlier-backups", SMALLEST, earlier_backups::stay_restorable_by_time),
         long_test("running-partner", SMALLEST, disaster::running_partner_stops),
         long_test("mistakes", SMALLEST, mistakes::make_no_second_database),
         long_test("idle-requests", Size { members: 3, stores: 1 }, real_stores::idle_pair_lists_little),
