@@ -18,13 +18,21 @@ pub(super) enum ResourceOutcome<'a> {
         digest: String,
         /// The leader's last report on this resource. It may be about an older version of the resource.
         report: Option<&'a Applied>,
-        /// Whether a member's agent is too old to apply the resource.
-        old_agents: bool,
+        awaited: Awaited,
         /// The operator's own finding in place of [`Applied::unexpected_role`], which older agents lack.
         warning: Option<String>,
         /// Further conditions for a resource that is ready.
         hints: Vec<WantedCondition>,
     },
+}
+
+/// What a resource waits for until a leader has reported on it.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Awaited {
+    Leader,
+    NewerAgents,
+    /// The cluster is a standby site.
+    Takeover,
 }
 
 /// For a role, `secret` names the Secret with its login credentials.
@@ -46,14 +54,14 @@ pub(super) fn status(
             }
             (None, wanted)
         }
-        ResourceOutcome::Requested { digest, report, old_agents, warning, hints } => {
+        ResourceOutcome::Requested { digest, report, awaited, warning, hints } => {
             match report.filter(|report| report.digest == *digest) {
                 // The status holds an earlier leader's report on this request. Keep it until the current
                 // leader reports.
                 None if before.reported.as_ref() == Some(digest) => {
                     return ObjectStatus { observed_generation, secret, ..before.clone() };
                 }
-                None => (None, vec![waiting(resource, cluster, *old_agents)]),
+                None => (None, vec![waiting(resource, cluster, *awaited)]),
                 Some(Applied { error: Some(error), .. }) => {
                     (Some(digest.clone()), vec![ready(false, reasons::REFUSED_BY_POSTGRESQL, error.clone())])
                 }
@@ -108,17 +116,21 @@ fn deletion_waits(resource: &Resource, why: &str) -> String {
     )
 }
 
-fn waiting(resource: &Resource, cluster: &str, old_agents: bool) -> WantedCondition {
+fn waiting(resource: &Resource, cluster: &str, awaited: Awaited) -> WantedCondition {
+    let kind = resource.kind.name();
     let done = if resource.is_deleted() { "dropped" } else { "made" };
-    let mut message = format!("the leader of {cluster} has not {done} this {} yet", resource.kind.name());
-    if old_agents {
-        message.push_str(
-            ", because its agent is too old for that: restart the members with the \
-             annotation matriarch.dev/restarted-at on the PostgresCluster",
-        );
-    } else {
-        message.push_str("; it does so as soon as it accepts writes");
-    }
+    let not_yet = format!("the leader of {cluster} has not {done} this {kind} yet");
+    let message = match awaited {
+        Awaited::Leader => format!("{not_yet}; it does so as soon as it accepts writes"),
+        Awaited::NewerAgents => format!(
+            "{not_yet}, because its agent is too old for that: restart the members with the annotation \
+             matriarch.dev/restarted-at on the PostgresCluster"
+        ),
+        Awaited::Takeover => format!(
+            "{cluster} is the standby site, and applies this resource when it takes over; until then, make \
+             or change the {kind} at the active site"
+        ),
+    };
     ready(false, reasons::WAITING, message)
 }
 

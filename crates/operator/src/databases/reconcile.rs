@@ -15,7 +15,7 @@ use kubernetes::{CallError, Calls, ErrorClass, check_name, delete::Deletion, eve
 
 use super::{
     admission::{is_allowed, members_support},
-    conditions::ResourceOutcome,
+    conditions::{Awaited, ResourceOutcome},
     context::DatabasesContext,
     databases_secret,
     drops::{self, ObjectFate},
@@ -110,7 +110,8 @@ impl Round<'_> {
         let (mut roles, mut databases, mut unreadable) = Box::pin(self.read_resources(&from)).await?;
         let found = resources(&roles, &databases);
         let is_cluster_deleted = cluster.metadata.deletion_timestamp.is_some();
-        // Set finalizers before any slow or fallible step, because a user may delete the resource at any time.
+        // Set finalizers before any slow or fallible step, because a user may delete the resource at any
+        // time.
         for resource in
             found.iter().filter(|it| !is_cluster_deleted && !it.is_deleted() && is_allowed(cluster, it))
         {
@@ -141,7 +142,8 @@ impl Round<'_> {
             existing.as_ref().filter(|secret| !databases_secret::belongs_to(secret, cluster))
         {
             let why = format!(
-                "the Secret {} is another owner's; rename it, because the operator passes on roles and databases in it",
+                "the Secret {} is another owner's; rename it, because the operator passes on roles and \
+                 databases in it",
                 secret.name_any()
             );
             self.refuse_all(&all, reasons::NAME_TAKEN, why).await;
@@ -191,8 +193,9 @@ impl Round<'_> {
         })))
     }
 
-    /// Takes every drop that is not wanted now out of the leader's list. Only then does it end the deletion of the
-    /// resources whose objects stay, so that no drop outlives its resource. Returns the UIDs of those resources.
+    /// Takes every drop that is not wanted now out of the leader's list. Only then does it end the deletion
+    /// of the resources whose objects stay, so that no drop outlives its resource. Returns the UIDs of those
+    /// resources.
     async fn release_kept_objects(
         &mut self,
         cluster: &PostgresCluster,
@@ -244,15 +247,22 @@ impl Round<'_> {
                         return;
                     }
                 }
-                let old_agents = !members_support(cluster, Capability::Databases);
-                ResourceOutcome::Requested { digest, report, old_agents, warning, hints }
+                let awaited = if cluster.is_standby_site() {
+                    Awaited::Takeover
+                } else if members_support(cluster, Capability::Databases) {
+                    Awaited::Leader
+                } else {
+                    Awaited::NewerAgents
+                };
+                ResourceOutcome::Requested { digest, report, awaited, warning, hints }
             }
             Err(refusal) => ResourceOutcome::Refused(refusal),
         };
         self.report(&resource, secret, outcome).await;
     }
 
-    /// Says why nothing happens to the resources that are new, changed or deleted. The others keep their status.
+    /// Says why nothing happens to the resources that are new, changed or deleted. The others keep their
+    /// status.
     async fn report_postponed(&mut self, cluster: &PostgresCluster, all: &[Resource], why: ResourceRefusal) {
         for resource in all {
             let ready = resource.status.conditions.iter().find(|it| it.type_ == types::READY);
@@ -271,7 +281,8 @@ impl Round<'_> {
         all: &[Resource],
         which: &[String],
     ) -> bool {
-        // An older agent would let the cluster's namespace adopt the objects of resources that the list lacks.
+        // An older agent would let the cluster's namespace adopt the objects of resources that the list
+        // lacks.
         let goes_on = members_support(cluster, Capability::ObjectNamespaces);
         let why = format!(
             "the operator cannot read the roles and databases in {}, so it passes on none of {}: install it for that \
@@ -333,9 +344,9 @@ impl Round<'_> {
         self.failures.attempt(resource, "write the status", write).await;
     }
 
-    /// Returns the roles and databases of the cluster, and the namespaces that could not be read. Resources are
-    /// sorted oldest first, because the oldest wins if several request the same name. A terminating resource
-    /// is included only while it has the finalizer `labels::DROP`.
+    /// Returns the roles and databases of the cluster, and the namespaces that could not be read. Resources
+    /// are sorted oldest first, because the oldest wins if several request the same name. A terminating
+    /// resource is included only while it has the finalizer `labels::DROP`.
     async fn read_resources(
         &mut self,
         from: &BTreeSet<String>,

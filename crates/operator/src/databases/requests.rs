@@ -44,8 +44,8 @@ impl ResourceRequest {
     }
 }
 
-/// Builds the list for the leader, and writes the Secret of each role that can log in. `published` is the list
-/// that the leader has now.
+/// Builds the list for the leader, and writes the Secret of each role that can log in. `published` is the
+/// list that the leader has now.
 pub(super) async fn gather_requests(
     (calls, failures): (&Calls, &mut Failures),
     cluster: &PostgresCluster,
@@ -81,6 +81,7 @@ pub(super) async fn gather_requests(
         let digest = prepared.and_then(|prepared| {
             let digest = prepared.wanted.mark.digest.clone();
             wanted.roles.push(prepared.wanted);
+            wanted.coming_passwords.extend(prepared.coming);
             prepared.held_back.map_or(Ok(digest), Err)
         });
         requests.push(ResourceRequest { resource: resource.clone(), secret, digest, warning: None, hints });

@@ -7,11 +7,12 @@
 use api::{
     Capability, PostgresCluster, PostgresRole,
     conditions::reasons,
-    databases::{Mark, WantedPassword, WantedRole, group_refusal},
+    databases::{ComingPassword, Mark, WantedPassword, WantedRole, group_refusal},
     names,
 };
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::{Calls, FieldManager, conditions::WantedCondition};
+use postgres::catalog::scram::Verifier;
 
 use super::{
     admission::members_support,
@@ -38,6 +39,7 @@ pub(super) struct PreparedRole {
     pub(super) secret: Option<String>,
     /// Why the password or the Secret stays as it is, while the rest of the role is applied.
     pub(super) held_back: Option<ResourceRefusal>,
+    pub(super) coming: Option<ComingPassword>,
 }
 
 impl RoleRequest<'_> {
@@ -54,8 +56,12 @@ impl RoleRequest<'_> {
             self.check_groups()?;
             self.check_attributes()?;
         }
-        let without_password =
-            |held_back| PreparedRole { wanted: self.with_password(None), secret: None, held_back };
+        let without_password = |held_back| PreparedRole {
+            wanted: self.with_password(None),
+            secret: None,
+            held_back,
+            coming: None,
+        };
         if resource.is_deleted() || !role.spec.login {
             return Ok(without_password(None));
         }
@@ -98,6 +104,7 @@ impl RoleRequest<'_> {
         let with_verifier = |verifier| self.with_password(Some(WantedPassword { verifier, generated }));
         let wanted = Password::wanted(role, current.as_ref(), user_password);
         let is_new = current.as_ref().is_none_or(|current| current.text != wanted.text);
+        let coming = self.coming_password((!generated || !is_new).then_some(wanted.text.as_str()), generated);
         // The request that is safe while the Secret does not have `wanted`. It is one that the leader has
         // accepted, if there is any.
         let with_current =
@@ -106,7 +113,7 @@ impl RoleRequest<'_> {
         let is_due = !is_new || self.is_accepted(&held) || self.cannot_ask_first();
         let there = existing.map(|_| name.clone());
         let Some(password) = (if is_due { Some(wanted) } else { current }) else {
-            return Ok(PreparedRole { wanted: held, secret: there, held_back });
+            return Ok(PreparedRole { wanted: held, secret: there, held_back, coming });
         };
         // The proxy refuses replication connections.
         let direct = role.spec.replication.then(|| address.bypassing_proxy(self.cluster));
@@ -130,10 +137,26 @@ impl RoleRequest<'_> {
             return Err(ResourceRefusal::new(reasons::WAITING, format!("the Secret {name} was not written")));
         }
         Ok(if is_written && is_due {
-            PreparedRole { wanted: with_verifier(verifier), secret: Some(name), held_back }
+            PreparedRole { wanted: with_verifier(verifier), secret: Some(name), held_back, coming }
         } else {
-            PreparedRole { wanted: held, secret: there, held_back }
+            PreparedRole { wanted: held, secret: there, held_back, coming }
         })
+    }
+
+    /// Lets the members of a standby site compare `password` with the active site's, without giving it to
+    /// them. It is `None` if it is yet to be generated.
+    fn coming_password(&self, password: Option<&str>, generated: bool) -> Option<ComingPassword> {
+        let site = self.cluster.site_status().filter(|_| self.cluster.is_standby_site())?;
+        let salt = site.role_salts.get(&self.resource.name);
+        let password = password.map(|password| {
+            let verifier = salt.and_then(|salt| Verifier::with_salt_text(password, salt));
+            WantedPassword {
+                verifier: verifier.map(|it| it.as_str().to_owned()).unwrap_or_default(),
+                generated,
+            }
+        });
+        let resource = format!("{}/{}", self.resource.namespace(), self.resource.object_name());
+        Some(ComingPassword { role: self.resource.name.clone(), resource, password })
     }
 
     async fn read_user_password(

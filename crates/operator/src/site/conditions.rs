@@ -1,16 +1,22 @@
 //! The conditions of a site.
 
 use api::conditions::{reasons, types};
-use api::site::{SiteRole, SiteState};
+use api::site::{SiteRole, SiteState, SiteWarning, SiteWarningReason};
 use kubernetes::conditions::WantedCondition;
 
 use crate::dereference::ObservedCluster;
 
-/// `Ready` of a standby site.
+/// `Ready` of a standby site. If both sites are standby sites, no other `Ready` would show that writes fail.
 pub(crate) fn ready(observed: &ObservedCluster) -> WantedCondition {
     let is_ready = observed.facts.members.values().any(|member| member.ready);
+    let report = observed.cluster.site_status().filter(|it| is_ready && it.role == SiteRole::Standby);
+    if let Some(report) = report.filter(|it| it.state == SiteState::RolesDiffer) {
+        let message = format!("this is the standby site, and it serves reads, but {}", report.message);
+        return WantedCondition::new(types::READY, false, reasons::NO_MASTER, message);
+    }
     let message = if is_ready {
-        "this is the standby site: it serves reads, and the condition StandbySiteCurrent says whether it keeps up"
+        "this is the standby site: it serves reads, and the condition StandbySiteCurrent says whether it \
+         keeps up"
     } else {
         "this is the standby site, and no member serves reads yet; the condition Degraded says why"
     };
@@ -27,7 +33,8 @@ pub(crate) fn amend(observed: &ObservedCluster, all: &mut Vec<WantedCondition>) 
         types::SURVIVES_ZONE_LOSS,
         types::LOGICAL_SLOTS_PROTECTED,
     ];
-    let (facts, is_standby) = (&observed.facts, observed.facts.leadership.is_standby_site());
+    let facts = &observed.facts;
+    let is_standby = facts.leadership.is_standby_site();
     if is_standby {
         all.retain(|condition| !OF_PRIMARY.contains(&condition.type_.as_str()));
     } else if observed.cluster.spec.site.is_none() {
@@ -55,4 +62,23 @@ pub(crate) fn amend(observed: &ObservedCluster, all: &mut Vec<WantedCondition>) 
     all.extend(
         conflict.map(|why| WantedCondition::new(types::SITE_CONFLICT, true, reasons::FOREIGN_FILES, why)),
     );
+    if let Some(report) = report {
+        add_warnings(&report.warnings, all);
+    }
+}
+
+fn add_warnings(warnings: &[SiteWarning], all: &mut Vec<WantedCondition>) {
+    let Some(first) = warnings.first() else { return };
+    let messages: Vec<&str> = warnings.iter().map(|it| it.message.as_str()).collect();
+    let reason = format!("{:?}", first.reason);
+    all.push(WantedCondition::new(types::SITE_WARNING, true, reason, messages.join("; ")));
+
+    let Some(warning) = warnings.iter().find(|it| it.reason == SiteWarningReason::PasswordsDiffer) else {
+        return;
+    };
+    let type_ = types::PASSWORDS_DIFFER;
+    match all.iter_mut().find(|it| it.type_ == type_) {
+        Some(by_sql) => by_sql.message = format!("{}; {}", by_sql.message, warning.message),
+        None => all.push(WantedCondition::new(type_, true, reasons::CHANGED_BY_TAKEOVER, &warning.message)),
+    }
 }
