@@ -23,6 +23,9 @@ const MAX_REQUESTS: usize = 32;
 /// The maximum length of `status.message` in the CRD.
 const MAX_MESSAGE_CHARS: usize = 1024;
 
+const AT_STANDBY_SITE: &str =
+    "this is the standby site, which makes no backups: delete this object, and create it at the active site";
+
 #[derive(Debug, Default)]
 pub(super) struct BackupPlan {
     /// The backups that the leader should make.
@@ -42,7 +45,7 @@ pub(super) fn make_plan(
     now: Timestamp,
 ) -> BackupPlan {
     let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
-    let at_standby = cluster.is_standby_site().then(|| "this is the standby site, which makes no backups: delete this object, and create it at the active site".to_owned());
+    let at_standby = cluster.is_standby_site().then(|| AT_STANDBY_SITE.to_owned());
     let mut plan = BackupPlan::default();
     let mut shown = BTreeSet::new();
     for object in objects {
@@ -52,6 +55,11 @@ pub(super) fn make_plan(
         let repository = find_repository(cluster, &object);
         let report = repository.as_ref().ok().and_then(|name| status?.repository(name));
         let wanted = match &object.spec.existing {
+            Some(_) if repository.is_ok() && is_in_earlier_directory(cluster, &object) => {
+                status_from_earlier_directory(&object, status)
+                    .or_else(|| object.status.clone())
+                    .unwrap_or_default()
+            }
             Some(existing) => match (report.and_then(|report| report.backups.as_ref()), &repository) {
                 // The leader has not read this repository yet.
                 (None, Ok(_)) => object.status.clone().unwrap_or_default(),
@@ -61,10 +69,12 @@ pub(super) fn make_plan(
                         plan.outdated.push(object);
                         continue;
                     };
-                    completed(report, backup)
+                    let directory = status.filter(|_| cluster.spec.site.is_some());
+                    let cluster_uid = directory.map(|it| it.cluster_uid.clone());
+                    PostgresBackupStatus { cluster_uid, ..completed(report, backup) }
                 }
             },
-            None => status_from_before_upgrade(&object, status).unwrap_or_else(|| {
+            None => status_from_earlier_directory(&object, status).unwrap_or_else(|| {
                 request_status(&object, status, report, repository.as_ref().err().or(at_standby.as_ref()))
             }),
         };
@@ -91,24 +101,40 @@ pub(super) fn make_plan(
     plan
 }
 
-/// A backup of an earlier major version stays in its directory, which the leader no longer reports.
-fn status_from_before_upgrade(
+/// Whether the backup is from before a takeover, and the user has not deleted its directory.
+fn is_in_earlier_directory(cluster: &PostgresCluster, object: &PostgresBackup) -> bool {
+    let directory = object.status.as_ref().and_then(|status| status.cluster_uid.as_ref());
+    let site = cluster.site_status().filter(|_| cluster.spec.site.is_some());
+    site.zip(directory).is_some_and(|(site, directory)| site.earlier_directories.contains(directory))
+}
+
+/// A backup from before an upgrade or a takeover stays in its directory, which the leader no longer reports.
+fn status_from_earlier_directory(
     object: &PostgresBackup,
     now: Option<&BackupStatus>,
 ) -> Option<PostgresBackupStatus> {
     let before = object.status.as_ref().filter(|it| it.phase == Some(BackupPhase::Completed))?;
     let directory = before.cluster_uid.as_ref()?;
-    let (now, then) = (BackupDirectory::parse(&now?.cluster_uid), BackupDirectory::parse(directory));
+    let now = BackupDirectory::parse(&now?.cluster_uid);
+    let then = BackupDirectory::parse(directory);
     now.succeeds(&then).then(|| {
-        let (event, version) = if now.tenure == then.tenure { ("a major upgrade", "the old spec.version, and ") } else { ("the active site changed", "") };
-        let message = format!(
-            "it was made before {event}, and stays until you delete its directory; to restore it, set {version}bootstrap.restore.clusterUid to {directory}"
-        );
+        let message = if now.upgraded_to > then.upgraded_to {
+            format!(
+                "it was made before a major upgrade, and stays until you delete its directory; to restore \
+                 it, set the old spec.version, and bootstrap.restore.clusterUid to {directory}"
+            )
+        } else {
+            format!(
+                "it was made before the active site changed, and stays until you delete the directory \
+                 {directory}; a restore to an earlier time finds it there"
+            )
+        };
         PostgresBackupStatus { message: Some(message), ..before.clone() }
     })
 }
 
-/// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster cannot make it.
+/// Computes the status of a PostgresBackup that requests a backup. `obstacle` says why the cluster cannot
+/// make it.
 fn request_status(
     object: &PostgresBackup,
     directory: Option<&BackupStatus>,
@@ -174,7 +200,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
     };
     if !backup.is_written() {
         return Err(format!(
-            "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, or delete this object"
+            "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, \
+             or delete this object"
         ));
     }
     // Use the repository that the spec names, else the one that the status names, else the first writable
@@ -184,7 +211,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
     backup.find_written(wanted).map(|repository| &*repository.name).ok_or_else(|| {
         let known: Vec<&str> = backup.written().map(|known| &*known.name).collect();
         format!(
-            "the cluster {name} writes to no repository {}: delete this object, and create one with repository: {}",
+            "the cluster {name} writes to no repository {}: delete this object, and create one with \
+             repository: {}",
             wanted.unwrap_or_default(),
             known.join(" or ")
         )
@@ -293,6 +321,23 @@ mod tests {
             let made = status_in(made_in, json!([stored("20261220-010000F", Some("now"))]), Value::Null);
             assert_eq!(status_in(now, json!([]), json!(made)).phase, Some(phase), "{made_in} {now}");
         }
+    }
+
+    #[test]
+    fn a_backup_from_before_a_takeover_is_shown_until_its_directory_is_deleted() {
+        let plan_in = |directory: &str, backups: Value, earlier: Value, before: Value| {
+            let mut site = json!(cluster(&json!({"backups": backups})));
+            site["spec"]["site"] = json!({"name": "east", "partner": "west"});
+            site["status"]["backup"]["clusterUid"] = directory.into();
+            site["status"]["site"] = json!({"role": "Active", "clusterUid": "u", "state": "Current",
+                "message": "", "earlierDirectories": earlier});
+            let shown = object("shown", &json!({"existing": "one"}), &before);
+            make_plan(&serde_json::from_value(site).unwrap(), vec![shown])
+        };
+        let made = plan_in("u", json!([stored("one", None)]), json!([]), Value::Null).statuses.remove(0).1;
+        let kept = plan_in("u-t03", json!([]), json!(["u"]), json!(made));
+        assert_eq!((kept.outdated.len(), kept.statuses[0].1.phase), (0, Some(BackupPhase::Completed)));
+        assert_eq!(names(&plan_in("u-t03", json!([]), json!([]), json!(made)).outdated), ["shown"]);
     }
 
     #[test]

@@ -39,7 +39,8 @@ pub fn find(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)>
 }
 
 fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)> {
-    let original = observed.objects.restore_source.as_deref()?;
+    // A standby site has no leader to ask, and its reports are from an earlier directory.
+    let original = observed.objects.restore_source.as_deref().filter(|it| !it.is_standby_site())?;
     let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
     let directory = &original.status.as_ref()?.backup.as_ref()?.cluster_uid;
     if restore.cluster_uid.as_ref().is_some_and(|wanted| wanted != directory) {

@@ -31,10 +31,9 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     let backup = spec.backup.get_or_insert_default();
     let refuse = |why| SpecRefusal::RestoreSource { name: name.clone(), why };
     let source = observed.objects.restore_source.as_ref().ok_or_else(|| refuse(MISSING))?;
-    let repository =
-        source.spec.backup.as_ref().and_then(|it| it.find_written(restore.repository.as_deref()));
-    let repository = repository.ok_or_else(|| refuse(NO_REPOSITORY))?;
-    let (own, its) = (&spec.bootstrap.init, &source.spec.bootstrap.init);
+    let repository = find_repository(source, restore).map_err(refuse)?;
+    let own = &spec.bootstrap.init;
+    let its = &source.spec.bootstrap.init;
     if (&own.database, &own.owner) != (&its.database, &its.owner) {
         return Err(refuse("has another bootstrap.init.database or owner; write the same here"));
     }
@@ -45,13 +44,35 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     }
     let status = source.status.clone().unwrap_or_default();
     if restore.cluster_uid.is_none() {
-        restore.cluster_uid = Some(status.backup.ok_or_else(|| refuse(NO_BACKUP))?.cluster_uid);
+        restore.cluster_uid = Some(newest_directory(source).map_err(refuse)?);
     }
     // This name contains a slash, so it cannot collide with a repository name that a user chose.
     let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
     spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));
     Ok(cluster)
+}
+
+fn find_repository<'a>(
+    source: &'a PostgresCluster,
+    restore: &Restore,
+) -> Result<&'a Repository, &'static str> {
+    let backup = source.spec.backup.as_ref().ok_or(NO_REPOSITORY)?;
+    let name = restore.repository.as_deref();
+    if source.is_standby_site() && restore.cluster_uid.is_none() {
+        return backup.site_stores().find(|it| name.is_none_or(|name| it.name == name)).ok_or(NO_STORE);
+    }
+    backup.find_written(name).ok_or(NO_REPOSITORY)
+}
+
+/// A standby site's own last directory lacks the later writes, and may have abandoned ones. So its data is
+/// restored from the active site's directory, from which the members find the earlier ones.
+fn newest_directory(source: &PostgresCluster) -> Result<String, &'static str> {
+    if source.is_standby_site() {
+        return source.site_status().and_then(|site| site.directory.clone()).ok_or(NO_DIRECTORY);
+    }
+    let backup = source.status.as_ref().and_then(|status| status.backup.as_ref());
+    backup.map(|it| it.cluster_uid.clone()).ok_or(NO_BACKUP)
 }
 
 /// Puts the restore that made the data in place of the spec's, so that a later edit reaches no member.
@@ -106,7 +127,12 @@ fn resolve_backup(restore: &mut Restore, object: Option<&PostgresBackup>) -> Res
     Ok(())
 }
 
-const NO_OBJECT: &str = "does not exist in this namespace; correct the name, or write the backup's name in the repository, such as 20261224-150150F";
+const NO_OBJECT: &str = "does not exist in this namespace; correct the name, or write the backup's \
+    name in the repository, such as 20261224-150150F";
 const MISSING: &str = "does not exist in this namespace; correct the name, or restore from its repository";
 const NO_REPOSITORY: &str = "backs up to no such repository; see its spec.backup";
 const NO_BACKUP: &str = "has not reported a backup; see its condition BackupHealthy";
+const NO_STORE: &str = "is the standby site, and shares no such repository with the active site; name an \
+    object store of its spec.backup";
+const NO_DIRECTORY: &str = "is the standby site, and its agents are too old to report where the backups are; \
+    set bootstrap.restore.clusterUid to status.backup.clusterUid of the active site";
