@@ -41,10 +41,7 @@ impl PgBackRest {
         info: &Info,
         timelines: RangeInclusive<u32>,
     ) -> Result<BTreeMap<u32, String>, Error> {
-        let mut directories = self.list_directory(&archive_directory(info)).await?;
-        directories
-            .retain(|name| name.len() == DIRECTORY_NAME && name.bytes().all(|it| it.is_ascii_hexdigit()));
-        directories.sort();
+        let directories = self.segment_directories(info).await?;
         let mut found = BTreeMap::new();
         for directory in directories.iter().rev() {
             let timeline = directory.get(..8).and_then(|hex| u32::from_str_radix(hex, 16).ok());
@@ -70,6 +67,6 @@ pub(crate) fn segment_of(file: &str) -> Option<String> {
     (rest.starts_with('-') && !rest.contains(".pgbackrest.tmp")).then(|| segment.to_owned())
 }
 
-fn archive_directory(info: &Info) -> String {
+pub(crate) fn archive_directory(info: &Info) -> String {
     format!("archive/{STANZA}/{}", info.archive.last().map_or("", |archive| &archive.id))
 }

@@ -19,6 +19,7 @@ mod remote;
 mod repository;
 mod restore;
 mod retention;
+mod segments;
 mod site_files;
 mod stanza;
 
@@ -35,6 +36,7 @@ pub use private_files::Secret;
 pub use remote::{Remote, RemoteIdentity};
 pub use repository::{BackupKind, PgBackRest};
 pub use retention::RetentionPolicy;
+pub use segments::ArchivedSegment;
 pub use site_files::{SiteFile, SiteFileContent};
 
 #[cfg(test)]

@@ -88,6 +88,11 @@ impl ActProgress {
         self.lock().as_ref().map(|noted| noted.advanced_at)
     }
 
+    /// `None` unless the work knows its total.
+    pub(crate) fn bytes_left(&self) -> Option<u64> {
+        self.lock().as_ref().and_then(|noted| Some(noted.total?.saturating_sub(noted.done)))
+    }
+
     pub(crate) fn forget(&self) {
         *self.lock() = None;
     }

@@ -207,6 +207,11 @@ impl Context {
         }
     }
 
+    /// Whether the agent puts the WAL into `pg_wal`, as for a shadow and at a standby site.
+    pub(crate) fn is_fed(&self) -> bool {
+        is_shadow(self) || self.promise.get().last_record.is_some_and(|record| record.is_standby_site())
+    }
+
     /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
     ///
     /// If `names` is unknown, the setting gets a placeholder that matches no standby. An empty value would
@@ -251,7 +256,7 @@ impl Context {
             protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
         }
         protocol.has_outgoing_gate = self.server.facts.get().has_outgoing_gate;
-        protocol.is_shadow = is_shadow(self);
+        protocol.is_fed = upstream.is_none() && self.is_fed();
         if let Some(site) = &wanted.site {
             protocol.archive_timeout_seconds = site.archive_timeout.as_std().as_secs().max(1);
         }

@@ -9,6 +9,7 @@ mod feed;
 mod group;
 mod last_wal;
 mod listing;
+mod promotion;
 mod report;
 mod restore;
 mod status;
@@ -20,15 +21,16 @@ use std::sync::Arc;
 
 use api::site::{Site, SiteOrder};
 use api::{Capability, MemberSettings, Repository};
-use ha::site::{Feed, Preparation, Rescued, SiteRequest, SiteRequestKind, SiteStep, SiteView, Tenure};
-use ha::{Epoch, Position, Postgres, Timeline, View};
+use ha::site::{Feed, Preparation, Rescued, SiteRequest, SiteRequestKind, SiteStep, SiteView};
+use ha::{Epoch, Instant, Position, Postgres, Timeline, View};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
+use super::act_progress::ActProgress;
 use super::context::Context;
 use crate::configuration::cluster_config::ClusterConfig;
 use duties::Duties;
-pub(crate) use duties::{direct, is_partner_switching, is_reporter};
+pub(crate) use duties::{assign_duties, is_partner_switching, is_reporter};
 pub(super) use feed::without_feed;
 use group::Group;
 use report::Measurements;
@@ -41,6 +43,10 @@ pub(crate) struct SharedSite {
     measurements: watch::Sender<Measurements>,
     /// Held while WAL is added to `pg_wal`, and while its end is measured or relied on.
     wal: Arc<Mutex<()>>,
+    /// Held while a backup is restored, and while a staged copy is installed or removed.
+    restoring: Mutex<()>,
+    staging_progress: ActProgress,
+    shown_progress: watch::Sender<Option<promotion::status::ShownProgress>>,
 }
 
 /// What the tasks and acts have found. [`SiteView`] explains most fields.
@@ -55,7 +61,14 @@ pub(crate) struct SiteFacts {
     /// The run of PostgreSQL that cannot replay what it is fed.
     run_to_end: Option<u64>,
     forks: Option<(Timeline, Vec<Position>)>,
-    backup_for: Option<Tenure>,
+    fed: Option<feed::FeedProgress>,
+    surveys: Option<archive::surveys::Surveys>,
+    failed_backups: restore::choice::FailedBackups,
+    staged: restore::staging::StagedCopy,
+    /// The time that the copy has reached during a promotion, in seconds since 1970.
+    replayed_until: Option<i64>,
+    is_replay_stalled: bool,
+    rescue_failed_at: Option<Instant>,
     preparation: Option<(Epoch, Preparation)>,
     last_wal: Option<(Position, String)>,
     rescued: Option<Rescued>,
@@ -68,6 +81,11 @@ impl SharedSite {
 
     pub(super) fn needs_restart(&self, run: u64) -> bool {
         self.facts.borrow().run_to_end == Some(run)
+    }
+
+    /// Whether a takeover waits for this member's replay.
+    pub(super) fn awaits_replay(&self) -> bool {
+        self.duties.borrow().orders.unblocks_replay
     }
 
     fn update(&self, change: impl FnOnce(&mut SiteFacts)) {
@@ -121,7 +139,9 @@ async fn supervise_tasks(context: Arc<Context>) {
                 tasks.spawn(listing::keep_exchanging(context(), shared(), store.clone()));
             }
             tasks.spawn(feed::keep_feeding(context(), shared()));
-            tasks.spawn(restore::look_for_backups(context(), shared()));
+            tasks.spawn(archive::surveys::keep_surveying(context(), shared()));
+            tasks.spawn(restore::staging::stage_when_asked(context(), shared()));
+            tasks.spawn(promotion::watch_replay(context()));
             tasks.spawn(switchover::prepare_when_asked(context(), shared()));
             tasks.spawn(report::keep_reporting(context(), shared()));
         }
@@ -155,15 +175,13 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
         is_supported: wanted.oldest_agent.supports(Capability::Sites),
         request: request.map(|(epoch, kind)| SiteRequest { epoch: Epoch(epoch), kind }),
         group: record.filter(|_| is_same_group).map(|record| facts.group.view(record)).unwrap_or_default(),
-        // This agent does not survey the stores yet.
-        skips_wait: true,
-        catch_up: None,
-        staging: ha::site::Staging::Incomplete,
+        skips_wait: matches!(wanted.site_order, Some(SiteOrder::Promote { skip_wait: true, .. })),
+        catch_up: promotion::view(context, &facts),
+        staging: facts.staged.view(),
         served_lately: facts.served_lately,
         feed: facts.feed,
         forks: facts.forks.clone(),
-        has_backup: facts.backup_for.is_some()
-            && record.is_some_and(|it| it.has_tenure(facts.backup_for.as_ref())),
+        has_backup: record.is_some_and(|record| restore::has_backup(context, &facts, record)),
         preparation: facts.preparation.clone(),
         last_wal: facts.last_wal.clone(),
         rescued: facts.rescued.clone(),
@@ -175,8 +193,10 @@ pub(super) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Resul
         SiteStep::Resign(notices) => tenure::resign(context, notices).await,
         SiteStep::Join(start) => Box::pin(tenure::join(context, *start)).await,
         SiteStep::Restore(start) => Box::pin(restore::restore_copy(context, *start)).await,
-        SiteStep::InstallStaged => anyhow::bail!("no copy is staged"),
+        SiteStep::InstallStaged => Box::pin(restore::staging::install(context)).await,
         SiteStep::ArchiveLastWal(end) => last_wal::archive_for_switchover(context, end).await,
-        SiteStep::Rescue(end) => last_wal::rescue(context, end).await,
+        SiteStep::Rescue(end) => last_wal::rescue(context, end).await.inspect_err(|_| {
+            context.site.update(|facts| facts.rescue_failed_at = Some(crate::clock::now()));
+        }),
     }
 }

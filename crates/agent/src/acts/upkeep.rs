@@ -100,6 +100,7 @@ fn urgent_upkeep(
         tls_generation: known.tls_generation,
         hba_secret: known.hba_secret.clone(),
         timeouts: context.replication_timeouts(),
+        is_fed: context.is_fed(),
         retention: context.server.retention(),
         logical_mode: logical_slots::wanted_mode(context),
     };
@@ -146,6 +147,9 @@ fn urgent_upkeep(
         Postgres::Standby(_) if replays_alone && (restart_due || context.site.needs_restart(facts.run)) => {
             Some(Upkeep::Restart)
         }
+        Postgres::Standby(_) if context.site.awaits_replay() && may_start(Upkeep::BlockedReplay) => {
+            Some(Upkeep::BlockedReplay)
+        }
         Postgres::Standby(_) if facts.replay == ReplayState::Paused && may_start(Upkeep::PausedReplay) => {
             Some(Upkeep::PausedReplay)
         }
@@ -173,7 +177,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
         Upkeep::Passwords => passwords::apply_secrets(context).await,
         // The next decision starts PostgreSQL again, in the role that the record assigns.
         Upkeep::Restart => stop::stop_postgres(context, StopMode::Fast).await,
-        Upkeep::BlockedReplay => passive_replay::end_blocking_queries(context).await,
+        Upkeep::BlockedReplay => passive_replay::unblock(context).await,
         Upkeep::PausedReplay => paused_replay::check_pause(context).await,
         Upkeep::Slots => replication_slots::maintain(context).await,
         Upkeep::Readers => gate::open_to_readers(context).await,

@@ -76,6 +76,7 @@ pub(crate) struct LoadedConfiguration {
     pub(crate) retention: Option<WalRetention>,
     pub(crate) logical_mode: LogicalMode,
     pub(crate) timeouts: TimeoutsFor,
+    pub(crate) is_fed: bool,
 }
 
 impl ParameterState {

@@ -49,7 +49,7 @@ impl Driver {
             self.act_slot.forget_failures(SlotAct::Protocol(ServerActionKind::Initialise));
         }
         self.context.shadow.limit_release(decision.release_up_to);
-        site::direct(&self.context, view, decision.site, announcement, now);
+        site::assign_duties(&self.context, view, decision.site, announcement, now);
         self.start_actions(on_server, now);
         self.switchover_checkpoints.start_if_due(
             &self.context,

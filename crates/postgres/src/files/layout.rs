@@ -46,6 +46,11 @@ impl Layout {
         self.volume.join("pgdata.new")
     }
 
+    /// Where the promotion of a standby site restores a backup, while PostgreSQL runs on the data directory.
+    pub fn staged_data(&self) -> PathBuf {
+        self.volume.join("pgdata.staged")
+    }
+
     /// When a clone replaces the data directory, the old directory is moved here and then removed.
     pub fn replaced_data(&self) -> PathBuf {
         self.volume.join("pgdata.old")

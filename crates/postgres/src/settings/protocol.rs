@@ -94,7 +94,7 @@ pub struct Protocol {
     pub has_outgoing_gate: bool,
     pub archive: ArchiveMode,
     /// Whether the agent puts this server's WAL into `pg_wal`, and wakes replay when there is more.
-    pub is_shadow: bool,
+    pub is_fed: bool,
     pub archive_timeout_seconds: u64,
     /// Parameters that this standby must raise to its primary's values to replay WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
@@ -124,16 +124,16 @@ impl Protocol {
             upstream: None,
             has_outgoing_gate: false,
             archive: ArchiveMode::Off,
-            is_shadow: false,
+            is_fed: false,
             archive_timeout_seconds: 60,
             floors: BTreeMap::new(),
         }
     }
 
     /// Each retry starts a walreceiver process. During a failover, those of a reporting member would take
-    /// processor time from the election.
+    /// processor time from the election. A server that is fed would log each retry.
     fn retry_interval(&self) -> &'static str {
-        match (self.is_shadow, self.passive) {
+        match (self.is_fed, self.passive) {
             (true, _) => "1min",
             (false, true) => "2s",
             (false, false) => "100ms",

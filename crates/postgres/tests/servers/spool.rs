@@ -62,7 +62,7 @@ impl Shadow {
     async fn of(leader: &mut PgMember, number: u64) -> Self {
         let mut member = clone_of(leader, number).await;
         let spool = open(&member).await;
-        member.settings.protocol.is_shadow = true;
+        member.settings.protocol.is_fed = true;
         member.start_standby(None).await;
         Self { member, spool, search: Search::default() }
     }

@@ -151,13 +151,15 @@ impl CloneSource {
             "the backup is not part of the leader's history"
         );
         let begin = first * size.bytes();
-        let (mut end, mut reader) = (Lsn(begin), ReadAhead::new(&self.repository, &data, size)?);
+        let mut end = Lsn(begin);
+        let mut reader = ReadAhead::new(&self.repository, &data, size).await?;
         loop {
             let file = history.segment_name(size.segment(end), size);
             // Read the leader's position again, because the leader writes and removes WAL during the fetch.
             // If the fetch ended at an old position, the leader might no longer have the next segment.
             written = leader_position(context, leader).unwrap_or(written);
             if end > written || !reader.fetch(&file, &data.join("pg_wal").join(&file)).await? {
+                reader.close().await;
                 return Ok(end);
             }
             end.0 += size.bytes();

@@ -3,6 +3,7 @@
 use ha::site::{CopyState, SiteOrders};
 use ha::{Announcement, Condition, Instant, MemberName, Postgres, View};
 
+use super::promotion;
 use crate::acts::context::Context;
 use crate::peers::peer_presence::is_present;
 
@@ -16,8 +17,8 @@ pub(super) struct Duties {
     pub(super) hurries: bool,
 }
 
-/// Listing costs money, so one member does it for the site. The former leader goes on after a switchover, because it
-/// is the first to know of the end notice.
+/// Whether this member lists the group and writes the reports. Listing costs money, so only one does. The
+/// former leader goes on after a switchover, because it is the first to know of the end notice.
 pub(crate) fn is_reporter(view: &View, now: Instant) -> bool {
     let leader = view.newest_record().and_then(|record| match &record.leader {
         Some(leader) => Some(&leader.name),
@@ -31,6 +32,7 @@ pub(crate) fn is_reporter(view: &View, now: Instant) -> bool {
     peers.all(|said| own < rank(said.volume.unusable, said.passive, &said.member.name))
 }
 
+/// Whether the partner reports that it prepares a switchover. Only the reporter reads that regularly.
 pub(crate) fn is_partner_switching(context: &Context) -> bool {
     context.site.duties.borrow().is_reporter
         && context.protocol.last_known_record().is_some_and(|record| {
@@ -44,12 +46,20 @@ pub(crate) fn is_partner_switching(context: &Context) -> bool {
         })
 }
 
-pub(crate) fn direct(context: &Context, view: &View, orders: SiteOrders, own: &Announcement, now: Instant) {
+/// Passes a decision on to the tasks, with what this member and its peers have announced.
+pub(crate) fn assign_duties(
+    context: &Context,
+    view: &View,
+    orders: SiteOrders,
+    own: &Announcement,
+    now: Instant,
+) {
     if view.site.is_none() {
         return;
     }
     let peers = || view.peers.values().filter(|peer| is_present(peer, now)).map(|peer| &peer.announcement);
-    let (all, notes, record) = (|| peers().chain([own]), context.channel.notes(), view.newest_record());
+    let notes = context.channel.notes();
+    let record = view.newest_record();
     let is_switching = orders.prepares_switchover.is_some()
         || record.and_then(|it| it.handover.as_ref()).is_some_and(|it| it.to_site.is_some());
     let hears_of_it = peers().any(|said| notes.get(&said.member.name).is_some_and(|it| it.site_hurries));
@@ -60,6 +70,15 @@ pub(crate) fn direct(context: &Context, view: &View, orders: SiteOrders, own: &A
         polls: is_reporter || record.is_some_and(|it| !it.phase.has_data()),
         hurries: is_switching || hears_of_it || is_partner_switching(context),
     };
+    let members: Vec<&Announcement> = peers().chain([own]).collect();
+    note_measurements(context, view, &members, is_switching);
+    promotion::status::note_progress(context, &members, now);
+    context.site.duties.send_if_modified(|before| std::mem::replace(before, duties) != duties);
+}
+
+/// Sums up the members for the site's report. Only one that leads or could take over gives it a position.
+fn note_measurements(context: &Context, view: &View, members: &[&Announcement], is_switching: bool) {
+    let all = || members.iter().copied();
     let counts = |said: &&Announcement| {
         let can_take_over = view.settings.electable.contains(&said.member.name) && !said.volume.is_disabled();
         said.leads.is_some() || (said.site.state == Some(CopyState::Following) && can_take_over)
@@ -76,5 +95,4 @@ pub(crate) fn direct(context: &Context, view: &View, orders: SiteOrders, own: &A
                 .map(|lsn| ha::Position { timeline: standby.timeline, lsn });
         }
     });
-    context.site.duties.send_if_modified(|before| std::mem::replace(before, duties) != duties);
 }

@@ -138,6 +138,7 @@ pub(super) fn describe(context: &Context, config: &SiteConfig) -> Option<SiteSta
     let own = compose(context, config);
     let facts = context.site.facts.borrow();
     let mut status = status::describe(config, &facts, &record, own.as_ref());
+    status.promotion = super::promotion::status::describe(context, &record);
     facts.checks.add_to(&mut status, facts.group.partner(&record).map(|report| &report.standing));
     if let Some(start) = record.start_notice() {
         let stores = config.stores.iter().map(|store| store.name.as_str());

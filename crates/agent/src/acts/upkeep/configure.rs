@@ -30,6 +30,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     context.server.segment_size().await?;
     let retention = context.server.retention();
     let timeouts = context.replication_timeouts();
+    let is_fed = context.is_fed();
     let accepted = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
     let logical_mode = logical_slots::adopt_wanted_mode(context);
@@ -80,6 +81,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
             retention,
             logical_mode,
             timeouts,
+            is_fed,
         });
     });
     Ok(())

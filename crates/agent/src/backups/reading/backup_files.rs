@@ -101,7 +101,8 @@ fn default_processes(processors: usize, memory_limit: Option<u64>) -> usize {
     processors.min(fitting.unwrap_or(usize::MAX)).clamp(1, 8)
 }
 
-async fn measure(directory: PathBuf) -> anyhow::Result<u64> {
+/// The bytes that the files below `directory` take on the volume.
+pub(crate) async fn measure(directory: PathBuf) -> anyhow::Result<u64> {
     Ok(tokio::task::spawn_blocking(move || allocated_bytes(&directory)).await?)
 }
 

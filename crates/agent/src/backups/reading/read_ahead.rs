@@ -6,6 +6,7 @@ use anyhow::Context as _;
 use backup::PgBackRest;
 use ha::Lsn;
 use postgres::wal::SegmentSize;
+use tokio::task::spawn_blocking;
 
 use crate::backups::wal::transfers::{self, Transfers};
 
@@ -23,23 +24,35 @@ pub(crate) struct ReadAhead {
 
 impl ReadAhead {
     /// The archive must belong to the database in `data`.
-    pub(crate) fn new(repository: &PgBackRest, data: &Path, size: SegmentSize) -> anyhow::Result<Self> {
-        Self::named("fetching", repository, data, size)
+    pub(crate) async fn new(repository: &PgBackRest, data: &Path, size: SegmentSize) -> anyhow::Result<Self> {
+        Self::named("fetching", repository, data, size).await
     }
 
     /// For one of several readers, each of which needs another `name`.
-    pub(crate) fn named(
+    pub(crate) async fn named(
         name: &str,
         repository: &PgBackRest,
         data: &Path,
         size: SegmentSize,
     ) -> anyhow::Result<Self> {
-        let directory = data.join("pg_wal").join(name);
-        std::fs::create_dir_all(&directory).with_context(|| format!("making {}", directory.display()))?;
-        let volume = rustix::fs::statvfs(&directory)?;
-        let room = volume.f_bavail.saturating_mul(volume.f_frsize) / SPACE_PARTS / size.bytes();
+        let wal = data.join("pg_wal");
+        let name = name.to_owned();
+        let (directory, free_bytes) = spawn_blocking(move || make_directory(&wal, &name)).await??;
+        let room = free_bytes / SPACE_PARTS / size.bytes();
         let fetches = Transfers::new(room.min(transfers::affordable(repository, 1)));
         Ok(Self { repository: repository.clone(), data: data.to_owned(), size, directory, fetches })
+    }
+
+    /// Where the running transfers write.
+    pub(crate) fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    /// Unlike a drop, this returns only when the directory is gone, so that `data` can be renamed.
+    pub(crate) async fn close(mut self) {
+        self.fetches.reset();
+        let directory = self.directory.clone();
+        _ = spawn_blocking(move || remove_directory(&directory)).await;
     }
 
     /// Copies a file of the archive to `to`. Returns false if the archive lacks it now.
@@ -50,7 +63,7 @@ impl ReadAhead {
         let was_foreseen = self.fetches.keys().next().is_some_and(|next| next == file);
         // What was missing when it was looked for may have been archived since.
         let is_found = (was_foreseen && self.take_next().await?) || {
-            self.discard()?;
+            self.discard().await?;
             self.start(file.to_owned());
             self.take_next().await?
         };
@@ -66,7 +79,7 @@ impl ReadAhead {
     async fn take_next(&mut self) -> anyhow::Result<bool> {
         let (_, fetched) = self.fetches.next().await.context("nothing is being fetched")??;
         if !matches!(fetched, Ok(true)) {
-            self.discard()?;
+            self.discard().await?;
         }
         Ok(fetched?)
     }
@@ -82,22 +95,52 @@ impl ReadAhead {
     }
 
     fn start(&mut self, file: String) {
-        let (repository, data, to) = (self.repository.clone(), self.data.clone(), self.directory.join(&file));
+        let repository = self.repository.clone();
+        let data = self.data.clone();
+        let to = self.directory.join(&file);
         self.fetches.start(file.clone(), async move { repository.fetch_to(&file, &data, &to).await });
     }
 
-    fn discard(&mut self) -> std::io::Result<()> {
+    async fn discard(&mut self) -> std::io::Result<()> {
         self.fetches.reset();
-        std::fs::read_dir(&self.directory)?.try_for_each(|entry| std::fs::remove_file(entry?.path()))
+        let mut entries = tokio::fs::read_dir(&self.directory).await?;
+        while let Some(entry) = entries.next_entry().await? {
+            tokio::fs::remove_file(entry.path()).await?;
+        }
+        Ok(())
     }
 }
 
 impl Drop for ReadAhead {
+    /// Leaves the removal to another thread. On a slow volume it would stop the agent's heartbeat, and the
+    /// supervisor would kill PostgreSQL.
     fn drop(&mut self) {
         self.fetches.reset();
-        if let Err(error) = postgres::files::durable::remove_tree(&self.directory) {
-            tracing::warn!(%error, "WAL that was fetched ahead could not be removed");
+        let directory = std::mem::take(&mut self.directory);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || remove_directory(&directory));
         }
+    }
+}
+
+/// Makes a reader's directory, and returns it with the free bytes of the volume. Its name is new, because the
+/// last reader's directory may still be removed in the background. This also removes those that a crash left.
+fn make_directory(wal: &Path, name: &str) -> anyhow::Result<(PathBuf, u64)> {
+    for entry in std::fs::read_dir(wal)? {
+        let path = entry?.path();
+        if path.file_stem().is_some_and(|stem| stem == name) {
+            remove_directory(&path);
+        }
+    }
+    let directory = wal.join(format!("{name}.{}", crate::clock::now().0));
+    std::fs::create_dir(&directory).with_context(|| format!("making {}", directory.display()))?;
+    let volume = rustix::fs::statvfs(&directory)?;
+    Ok((directory, volume.f_bavail.saturating_mul(volume.f_frsize)))
+}
+
+fn remove_directory(directory: &Path) {
+    if let Err(error) = postgres::files::durable::remove_tree(directory) {
+        tracing::warn!(%error, "WAL that was fetched ahead could not be removed");
     }
 }
 
@@ -144,7 +187,10 @@ cp "archive/$1" "$2" 2> /dev/null
         let archive = |number| std::fs::write(home.join("archive").join(name(number)), name(number)).unwrap();
         std::fs::create_dir(home.join("archive")).unwrap();
         (1..=3).for_each(archive);
-        let mut reader = ReadAhead::new(&repository(home), home, size).unwrap();
+        let left_by_crash = home.join("pg_wal/fetching.1");
+        std::fs::create_dir_all(&left_by_crash).unwrap();
+        let mut reader = ReadAhead::new(&repository(home), home, size).await.unwrap();
+        assert!(!left_by_crash.exists());
         let mut fetch = async |number| {
             let (file, to) = (name(number), home.join("fetched"));
             let found = tokio::time::timeout(Duration::from_secs(20), reader.fetch(&file, &to)).await;
@@ -156,5 +202,25 @@ cp "archive/$1" "$2" 2> /dev/null
         archive(4);
         assert_eq!(fetch(4).await, Some(name(4)));
         assert_eq!(fetch(5).await, None);
+    }
+
+    #[test]
+    fn a_dropped_reader_leaves_the_removal_to_another_thread() {
+        let home = tempfile::tempdir().unwrap();
+        let home = home.path();
+        std::fs::create_dir(home.join("pg_wal")).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().max_blocking_threads(1).build().unwrap();
+        runtime.block_on(async {
+            let size = SegmentSize::new(1 << 20).unwrap();
+            let reader = ReadAhead::new(&repository(home), home, size).await.unwrap();
+            let directory = reader.directory().to_owned();
+            // This occupies the only other thread, as a slow volume would.
+            let (release, released) = std::sync::mpsc::channel::<()>();
+            spawn_blocking(move || released.recv());
+            drop(reader);
+            assert!(directory.exists());
+            drop(release);
+            assert!(!spawn_blocking(move || directory.exists()).await.unwrap());
+        });
     }
 }

@@ -174,12 +174,17 @@ fn restore_in_place(ctx: &mut DecisionContext<'_>, standby: &Standby) -> CatchUp
 /// Whether an unsealed peer is on its way to the end of a store that this member has not drained. A member
 /// that has drained them all thus never waits for another's restore.
 pub(super) fn peer_may_get_further(ctx: &DecisionContext<'_>) -> bool {
-    let is_drained =
-        |store: &String| surveys(ctx).is_some_and(|it| it.stores.get(store) == Some(&StoreOffer::Drained));
+    let is_settled =
+        |store: &String, said: &Announcement| match surveys(ctx).and_then(|it| it.stores.get(store)) {
+            Some(StoreOffer::Drained) => true,
+            // A peer without a copy restores any backup, also one that leads no further than this copy.
+            Some(StoreOffer::OutOfReach) => said.volume.unusable,
+            _ => false,
+        };
     ctx.view.site.as_ref().is_some_and(|facts| !facts.skips_wait)
         && peers_with_news(ctx).any(|(said, news)| {
             said.report.as_ref().is_none_or(|it| it.sealed_below <= ctx.epoch())
-                && !news.stores.iter().all(is_drained)
+                && !news.stores.iter().all(|store| is_settled(store, said))
         })
 }
 

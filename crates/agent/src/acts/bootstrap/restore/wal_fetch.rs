@@ -91,7 +91,7 @@ impl<'a> WalFetcher<'a> {
     pub(super) async fn serve(&self) -> anyhow::Result<std::convert::Infallible> {
         let data = self.context.server.layout.data();
         let mut directory = &self.source.repository;
-        let mut reader = ReadAhead::new(directory, &data, self.size)?;
+        let mut reader = ReadAhead::new(directory, &data, self.size).await?;
         loop {
             let mut stream = BufReader::new(self.listener.accept().await?.0);
             let mut request = String::new();
@@ -100,10 +100,9 @@ impl<'a> WalFetcher<'a> {
             let wanted = self.source.directory_of(file);
             // PostgreSQL tries each segment on every timeline, which must not discard what was fetched ahead.
             if !std::ptr::eq(wanted, directory) && !self.plan.is_abandoned(file, self.size) {
-                // Both readers use one folder, which the old one removes when it is dropped.
-                drop(reader);
+                reader.close().await;
                 directory = wanted;
-                reader = ReadAhead::new(directory, &data, self.size)?;
+                reader = ReadAhead::new(directory, &data, self.size).await?;
             }
             self.is_fetching.store(true, Ordering::Relaxed);
             let is_fetched = self.fetch(&mut reader, file, &data.join(path)).await;

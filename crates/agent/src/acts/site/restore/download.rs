@@ -1,0 +1,149 @@
+//! Copies a backup and its WAL into a directory that PostgreSQL does not run on yet.
+
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, anyhow, ensure};
+use api::Repository;
+use ha::Lsn;
+use postgres::command::controldata;
+use postgres::files::durable;
+use postgres::wal::{SegmentSize, fed_files};
+use tokio::task::spawn_blocking;
+
+use super::choice::{ChosenBackup, CopyEnd};
+use crate::acts::act_progress::ActProgress;
+use crate::acts::context::Context;
+use crate::acts::repair::clone::COPY_CONTROL_FILE_TIMEOUT;
+use crate::acts::site::archive::segments::{Segment, SegmentReader};
+use crate::acts::site::archive::{Silent, Store, unless_silent};
+use crate::backups::reading::backup_files::BackupCopy;
+use crate::clock;
+
+const WHAT: &str = "restoring a backup of the active site";
+const TASK: &str = "copy";
+
+pub(super) struct Download<'a> {
+    pub(super) context: &'a Context,
+    pub(super) stores: &'a [Repository],
+    pub(super) chosen: &'a ChosenBackup,
+    pub(super) into: PathBuf,
+    pub(super) progress: &'a ActProgress,
+    /// The download fails unless the archive leads from the backup to beyond this copy.
+    pub(super) must_pass: Option<&'a CopyEnd>,
+}
+
+impl Download<'_> {
+    /// Leaves a flushed copy that becomes consistent even if all stores are lost afterwards.
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        let ChosenBackup { store, backup, .. } = self.chosen;
+        let label = backup.info.label.as_str();
+        let Err(error) = Box::pin(self.copy_all()).await else { return Ok(()) };
+        // Each other backup in a silent store would take as long to fail.
+        let failed = (!error.is::<Silent>()).then_some(label);
+        self.context.site.update(|facts| facts.failed_backups.note(store, failed, clock::now()));
+        Err(error.context(format!("the backup {label} in the repository {store}")))
+    }
+
+    async fn copy_all(&self) -> anyhow::Result<()> {
+        self.copy_files().await?;
+        let binaries = self.context.server.binaries()?;
+        let control = controldata::read(&binaries, &self.into, COPY_CONTROL_FILE_TIMEOUT).await?;
+        ensure!(
+            control.system_identifier == self.chosen.source.system_identifier,
+            "it is of another database"
+        );
+        self.copy_wal(control.segment).await?;
+        let into = self.into.clone();
+        Ok(spawn_blocking(move || durable::sync_file_system(&into)).await??)
+    }
+
+    async fn copy_files(&self) -> anyhow::Result<()> {
+        let backup = &self.chosen.backup;
+        let spec =
+            self.stores.iter().find(|it| it.name == self.chosen.store).context("it has left the spec")?;
+        let directory =
+            Store::new(spec.clone(), TASK).directory(&self.context.backups, &backup.owner).await?;
+        let into = self.into.clone();
+        let copy = if spawn_blocking(move || prepare_reuse(&into)).await?? {
+            BackupCopy::over(self.into.clone(), &backup.info, WHAT, self.progress).await?
+        } else {
+            BackupCopy::begin(self.into.clone(), &backup.info, WHAT, self.progress).await?
+        };
+        unless_silent(&directory, Some(&self.into), copy.run(&directory, backup.end.timeline.0, None)).await
+    }
+
+    async fn copy_wal(&self, size: SegmentSize) -> anyhow::Result<()> {
+        let ChosenBackup { source, history, store, backup } = self.chosen;
+        let open =
+            |spec: &Repository| SegmentReader::new(Store::new(spec.clone(), TASK), self.into.clone(), size);
+        let mut readers: Vec<_> = self.stores.iter().map(open).collect();
+        readers.sort_by_key(|it| it.store.name() != store);
+        let wal = self.into.join("pg_wal");
+        let first = size.segment(backup.begin);
+        let last_needed = size.segment(Lsn(backup.end.lsn.0.saturating_sub(1)));
+        // Later segments are only proven readable. The feed fetches them again as replay makes room.
+        let last_kept = last_needed.max(first + free_bytes(&wal).await? / 2 / size.bytes());
+        let expected_end = self.must_pass.map_or(backup.end.lsn, |it| it.end.lsn.max(backup.end.lsn));
+        let total = expected_end.0.saturating_sub(backup.begin.0);
+        let mut timeline = backup.end.timeline;
+        for number in first..u64::MAX {
+            let segment =
+                Segment::locate(source, history, number, size).context("a history file is missing")?;
+            let file = wal.join(&segment.name);
+            self.fetch_from_any(&mut readers, &segment, &file).await?;
+            if number <= last_kept {
+                timeline = segment.end.timeline;
+            } else {
+                tokio::fs::remove_file(file).await?;
+            }
+            self.progress.note("fetching WAL from the archive", (number - first) * size.bytes(), Some(total));
+            let has_passed =
+                self.must_pass.is_none_or(|it| it.is_passed_by(source, &segment.owner, segment.end));
+            if number >= last_needed && has_passed {
+                break;
+            }
+        }
+        for reader in readers {
+            reader.close().await;
+        }
+        let history = history.up_to(timeline);
+        Ok(spawn_blocking(move || fed_files::write_histories(&wal, &history)).await??)
+    }
+
+    /// The store that delivers is asked first for the next segment.
+    async fn fetch_from_any(
+        &self,
+        readers: &mut [SegmentReader],
+        segment: &Segment,
+        to: &Path,
+    ) -> anyhow::Result<()> {
+        let mut why = "make a new backup".to_owned();
+        for _ in 0..readers.len() {
+            let Some(reader) = readers.first_mut() else { break };
+            match reader.fetch(&self.context.backups, segment, to).await {
+                Ok(true) => return Ok(()),
+                Ok(false) => {}
+                Err(error) => why = format!("repository {}: {error:#}", reader.store.name()),
+            }
+            readers.rotate_left(1);
+        }
+        Err(anyhow!("the segment {} is missing; {why}", segment.name))
+    }
+}
+
+/// Returns whether pgBackRest can restore over the files in `directory`.
+fn prepare_reuse(directory: &Path) -> anyhow::Result<bool> {
+    let is_usable =
+        directory.join("PG_VERSION").try_exists()? || directory.join("backup.manifest").try_exists()?;
+    if is_usable {
+        durable::remove(&directory.join("postmaster.pid"))?;
+        durable::remove_tree(&directory.join("pg_wal"))?;
+    }
+    Ok(is_usable)
+}
+
+pub(super) async fn free_bytes(path: &Path) -> anyhow::Result<u64> {
+    let path = path.to_owned();
+    let volume = spawn_blocking(move || rustix::fs::statvfs(&path)).await??;
+    Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
+}
