@@ -2,6 +2,7 @@
 //! electorate.
 
 mod attach;
+mod catch_up;
 mod departure;
 mod fence_token;
 mod fixtures;

@@ -1,6 +1,7 @@
 //! Tests of two sites. Each has its own API server and CA, so they can only talk through the stores.
 
 pub(crate) mod bench;
+mod catch_up;
 mod departure;
 mod disaster;
 mod earlier_backups;
@@ -32,6 +33,17 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("store-away", SMALLEST, switchover::outlasts_a_lost_store),
         long_test("site-removed", TWO_STORES, departure::only_the_successor_leaves),
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
+        long_test("promote-gap", TWO_MEMBERS, catch_up::promotion_crosses_a_gap),
+        long_test("promote-crash", SMALLEST, catch_up::exchange_survives_a_crash_without_stores),
+        long_test("promote-short", SMALLEST, catch_up::failed_restore_promotes_the_kept_copy),
+        long_test("promote-skip", SMALLEST, catch_up::restore_is_withdrawn_and_skipped),
+        long_test("promote-stranded", SMALLEST, catch_up::stranded_copy_is_rescued_and_restored),
+        long_test("promote-silent", TWO_STORES, catch_up::silent_store_hides_no_other),
+        long_test("promote-unread", TWO_STORES, catch_up::unread_store_refuses_a_plain_promotion),
+        long_test("promote-blocked", SMALLEST, catch_up::promotion_ends_a_query_and_a_pause),
+        long_test("gap-heals", TWO_STORES, catch_up::gap_heals_while_a_store_is_silent),
+        long_test("damaged-files", TWO_STORES, catch_up::damaged_files_come_from_the_other_store),
+        long_test("idle-log", SMALLEST, catch_up::idle_member_logs_little),
         long_test("warnings", SMALLEST, warnings::show_at_both_sites_until_corrected),
         long_test("replayed-time", SMALLEST, warnings::replayed_time_outlasts_a_restart),
         long_test("earlier-backups", SMALLEST, earlier_backups::stay_restorable_by_time),
