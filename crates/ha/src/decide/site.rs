@@ -60,10 +60,10 @@ pub(super) fn lead(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     if site.progress.is_unconfirmed() {
         first_tenure::confirm(ctx);
     } else if primary.gate == Gate::Open && ctx.record().fence_xid.is_some() {
-        if let SiteProgress::TookOver(takeover) = site.progress
+        if let SiteProgress::TookOver { takeover, .. } = site.progress
             && !takeover.has_served
         {
-            let served = SiteProgress::TookOver(Takeover { has_served: true, ..takeover });
+            let served = SiteProgress::took_over(Takeover { has_served: true, ..takeover });
             amend(ctx, ctx.epoch(), |site| site.progress = served);
         }
         switchover::prepare(ctx);

@@ -14,13 +14,18 @@ pub enum SiteProgress {
     /// The site has the role in which it joined its group.
     Joined,
     /// The site was the standby site, and has become the active one.
-    TookOver(Takeover),
+    TookOver {
+        takeover: Takeover,
+        /// The rescue of an earlier tenure, which agents of revision 4 leave in the record. It is kept only
+        /// because such an agent would take the same write without it for an edited record.
+        outdated_rescue: Option<Rescued>,
+    },
     /// The site was the active one, and has become the standby site.
     Resigned {
         former: FormerTenure,
         /// How the former tenure began, unless it was the first.
         takeover: Option<Takeover>,
-        /// Where the commits of the former tenure were saved that the partner lacks.
+        /// The last rescue. [`Self::rescued`] leaves out an outdated one.
         rescued: Option<Rescued>,
     },
 }
@@ -53,6 +58,10 @@ pub struct Rescued {
 }
 
 impl SiteProgress {
+    pub(crate) fn took_over(takeover: Takeover) -> Self {
+        Self::TookOver { takeover, outdated_rescue: None }
+    }
+
     pub fn is_unconfirmed(&self) -> bool {
         *self == Self::Unconfirmed
     }
@@ -61,7 +70,7 @@ impl SiteProgress {
     pub fn takeover(&self) -> Option<Takeover> {
         match self {
             Self::Unconfirmed | Self::Joined => None,
-            Self::TookOver(takeover) => Some(*takeover),
+            Self::TookOver { takeover, .. } => Some(*takeover),
             Self::Resigned { takeover, .. } => *takeover,
         }
     }
@@ -70,8 +79,11 @@ impl SiteProgress {
         if let Self::Resigned { former, .. } = self { Some(former) } else { None }
     }
 
+    /// Where the commits of the former tenure were saved that the partner lacks. The rescue of an earlier
+    /// tenure does not count, because it would send users to the commits of another disaster.
     pub fn rescued(&self) -> Option<&Rescued> {
-        if let Self::Resigned { rescued, .. } = self { rescued.as_ref() } else { None }
+        let Self::Resigned { former, rescued, .. } = self else { return None };
+        rescued.as_ref().filter(|rescued| rescued.tenure == former.tenure)
     }
 
     /// The progress after the site's tenure has ended. Without a leader, it has no commits to rescue.
@@ -79,7 +91,7 @@ impl SiteProgress {
         let takeover = self.takeover();
         match former {
             Some(former) => Self::Resigned { former, takeover, rescued: None },
-            None => takeover.map_or(Self::Joined, Self::TookOver),
+            None => takeover.map_or(Self::Joined, Self::took_over),
         }
     }
 
@@ -109,11 +121,11 @@ impl From<StoredProgress> for SiteProgress {
         match stored {
             StoredProgress { is_unconfirmed: true, .. } => Self::Unconfirmed,
             StoredProgress { former: Some(former), takeover, rescued, .. } => {
-                // Revision 4 never clears `rescued`, which would send users to an earlier disaster's commits.
-                let rescued = rescued.filter(|rescued| rescued.tenure == former.tenure);
                 Self::Resigned { former, takeover, rescued }
             }
-            StoredProgress { takeover: Some(takeover), .. } => Self::TookOver(takeover),
+            StoredProgress { takeover: Some(takeover), rescued, .. } => {
+                Self::TookOver { takeover, outdated_rescue: rescued }
+            }
             StoredProgress { .. } => Self::Joined,
         }
     }
@@ -125,7 +137,11 @@ impl From<SiteProgress> for StoredProgress {
             is_unconfirmed: progress.is_unconfirmed(),
             takeover: progress.takeover(),
             former: progress.former().cloned(),
-            rescued: progress.rescued().cloned(),
+            rescued: match progress {
+                SiteProgress::Unconfirmed | SiteProgress::Joined => None,
+                SiteProgress::TookOver { outdated_rescue, .. } => outdated_rescue,
+                SiteProgress::Resigned { rescued, .. } => rescued,
+            },
         }
     }
 }

@@ -5,3 +5,4 @@ mod released;
 #[cfg(test)]
 #[path = "../../../../tests/released/samples.rs"]
 mod samples;
+mod site_progress;

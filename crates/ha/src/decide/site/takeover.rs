@@ -170,7 +170,7 @@ fn begin_tenure(ctx: &DecisionContext<'_>, next: &mut Record, end: Position, is_
     site.notices = copy
         .forked_at(end, site.notices.start.tenure.number.saturating_add(step), &next.cluster_uid, name)
         .into();
-    site.progress = SiteProgress::TookOver(Takeover { epoch: next.epoch, is_forced, has_served: false });
+    site.progress = SiteProgress::took_over(Takeover { epoch: next.epoch, is_forced, has_served: false });
 }
 
 /// Whether a leader with this log would make the published fork untrue.
