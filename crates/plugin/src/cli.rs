@@ -291,9 +291,12 @@ pub(crate) struct SitePromote {
     /// Accept that acknowledged commits may be lost.
     #[arg(long, required = true)]
     pub(crate) allow_data_loss: bool,
-    /// Go ahead although the partner accepted writes within the last minute.
+    /// Go ahead although the partner accepted writes within the last minute, or a repository cannot be read.
     #[arg(long)]
     pub(crate) stop_partner: bool,
+    /// Take over now, and lose the archived commits that this site lacks. Also ends a running promotion's wait.
+    #[arg(long)]
+    pub(crate) skip_wait: bool,
     #[command(flatten)]
     pub(crate) confirmed: ConfirmedOperation,
 }

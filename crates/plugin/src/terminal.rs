@@ -30,6 +30,12 @@ pub(crate) fn note(text: &str) {
     let _ = writeln!(std::io::stderr(), "{}", plain(text));
 }
 
+/// Like [`note`], for a line that must not be overlooked.
+pub(crate) fn warn(text: &str) {
+    let label = console::style("WARNING:").for_stderr().red().bold();
+    let _ = writeln!(std::io::stderr(), "{label} {}", plain(text));
+}
+
 /// Escapes control characters, so that a statement or a message cannot forge a line or steer the terminal.
 pub(crate) fn plain(text: &str) -> String {
     api::text::escape_controls(text)

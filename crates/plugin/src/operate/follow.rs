@@ -16,6 +16,8 @@ use crate::{members, terminal};
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// An operation may take any time. Only the time without an answer from the operator or the API server is limited.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
+/// This is longer than any wait of the members, so they answer first if they can.
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Progress {
@@ -29,6 +31,30 @@ pub(super) enum Progress {
     /// The operation is over, but its result is not certainly what the user wanted.
     Doubtful(String),
     Failed(String),
+    /// The operation has been in this state for too long.
+    Stalled(String),
+}
+
+/// Ends the wait for an operation whose state shows its progress, once that state no longer changes.
+#[derive(Default)]
+pub(super) struct StallWatch {
+    state: String,
+    changed_at: Option<Instant>,
+}
+
+impl StallWatch {
+    pub(super) fn check(&mut self, progress: Progress) -> Progress {
+        let Progress::Running(state) = progress else { return progress };
+        if state != self.state {
+            self.state.clone_from(&state);
+            self.changed_at = None;
+        }
+        if self.changed_at.get_or_insert_with(Instant::now).elapsed() > STALL_TIMEOUT {
+            Progress::Stalled(state)
+        } else {
+            Progress::Running(state)
+        }
+    }
 }
 
 impl Progress {
@@ -98,6 +124,12 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
             Ok(Progress::Done(text)) => return Ok(End::Over(Outcome::Success, text)),
             Ok(Progress::Doubtful(text)) => return Ok(End::Over(Outcome::NeedsAttention, text)),
             Ok(Progress::Failed(text)) => return Ok(End::Over(Outcome::Failed, text)),
+            Ok(Progress::Stalled(text)) => {
+                return Ok(End::Left(
+                    Outcome::Unknown,
+                    format!("no progress for {STALL_TIMEOUT:?} ({text})"),
+                ));
+            }
             Ok(Progress::Unseen) => ("waiting for the operator".to_owned(), false),
             Ok(Progress::Running(text)) => (text, true),
             Ok(Progress::Step(text)) => {
@@ -142,6 +174,17 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
 mod tests {
     use super::*;
     use crate::rights::Right;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_watched_operation_is_followed_while_it_moves() {
+        let start = Instant::now();
+        let mut stall = StallWatch::default();
+        let minutes = || start.elapsed().as_secs() / 60;
+        let moves_for_an_hour = async || Ok(stall.check(Progress::Running(minutes().min(60).to_string())));
+        let end = poll(&ProgressBar::hidden(), moves_for_an_hour).await.unwrap();
+        assert!(matches!(end, End::Left(Outcome::Unknown, _)), "{end:?}");
+        assert_eq!(minutes(), 70);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn only_silence_ends_the_waiting() {

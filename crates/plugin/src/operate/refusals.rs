@@ -1,10 +1,16 @@
 //! Words refusals for a user of the plugin. The operator's messages advise those who write annotations by hand.
 
 use api::requests::{Promote, Reclone, Request, RequestReason};
+use api::site::{SitePromote, SiteSwitchover};
 
 /// `None` where the operator's own message serves.
 pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> {
     Some(match reason {
+        RequestReason::Unreadable if R::NAME == SitePromote::NAME => {
+            "the operator is older than --skip-wait; repeat the command without that flag"
+        }
+        // The operator's messages about sites name the cause, and advise the plugin's commands.
+        _ if [SitePromote::NAME, SiteSwitchover::NAME].contains(&R::NAME) => return None,
         RequestReason::EpochOver if R::NAME == Promote::NAME => {
             "the leader still serves, or another was elected meanwhile; `kubectl matriarch switchover --to MEMBER` changes the leader without a loss"
         }

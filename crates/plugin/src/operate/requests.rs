@@ -146,7 +146,13 @@ pub(super) async fn run_request<R: Request>(
     afterwards: impl Fn(&PostgresCluster) -> Progress,
 ) -> Result<Outcome> {
     let text = request.write();
-    let is_same = R::text(&cluster.object) == Some(&text);
+    make_way(cluster, request).await?;
+    send_and_follow(cluster, what, request, waiting, |now| progress::<R>(now, &text, &afterwards)).await
+}
+
+/// Fails if `request` would displace one that is being carried out, and clears its own earlier refusal.
+pub(super) async fn make_way<R: Request>(cluster: &Cluster, request: &R) -> Result<()> {
+    let is_same = R::text(&cluster.object) == Some(&request.write());
     match R::status(&cluster.object) {
         Some(earlier) if earlier.state == RequestState::Running && !is_same => {
             bail!(
@@ -160,8 +166,19 @@ pub(super) async fn run_request<R: Request>(
         Some(earlier) if earlier.state == RequestState::Refused && is_same => withdraw::<R>(cluster).await?,
         _ => {}
     }
+    Ok(())
+}
+
+/// Writes the annotation, and waits until `judge` finds in the cluster that the operation has ended.
+pub(super) async fn send_and_follow<R: Request>(
+    cluster: &Cluster,
+    what: &str,
+    request: &R,
+    waiting: Waiting,
+    mut judge: impl FnMut(&PostgresCluster) -> Progress,
+) -> Result<Outcome> {
     cluster.patch(request.patch()).await?;
-    let check = async || Ok(progress::<R>(&cluster.reread().await?, &text, &afterwards));
+    let check = async || Ok(judge(&cluster.reread().await?));
     let outcome = follow(what, waiting, check).await?;
     if matches!(outcome, Outcome::Interrupted | Outcome::Unknown) {
         let (name, namespace, annotation) = (cluster.name(), cluster.namespace(), R::ANNOTATION);
@@ -186,7 +203,8 @@ async fn withdraw<R: Request>(cluster: &Cluster) -> Result<()> {
     bail!("the operator has not forgotten its earlier refusal, so nothing is requested; check that it runs")
 }
 
-fn progress<R: Request>(
+/// How far the request is whose annotation has the value `text`.
+pub(super) fn progress<R: Request>(
     cluster: &PostgresCluster,
     text: &str,
     afterwards: impl Fn(&PostgresCluster) -> Progress,

@@ -1,14 +1,15 @@
 //! `site switchover` and `site promote`.
 
+mod promotion;
+
 use anyhow::{Context as _, Result, ensure};
 use api::PostgresCluster;
 use api::requests::Request as _;
-use api::site::{SitePromote, SiteRole, SiteState, SiteStatus, SiteSwitchover};
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use api::site::{SiteRole, SiteState, SiteStatus, SiteSwitchover};
 use kube::ResourceExt as _;
 
-use super::follow::Progress;
-use super::requests::{current_epoch, new_leader, run_request};
+use super::follow::{Progress, StallWatch};
+use super::requests::{current_epoch, make_way, progress, send_and_follow};
 use crate::connection::Connection;
 use crate::outcome::Outcome;
 use crate::{cli, terminal};
@@ -16,7 +17,7 @@ use crate::{cli, terminal};
 pub(crate) async fn run(connection: &Connection, command: &cli::Site) -> Result<Outcome> {
     match command {
         cli::Site::Switchover(arguments) => switch_over(connection, arguments).await,
-        cli::Site::Promote(arguments) => promote(connection, arguments).await,
+        cli::Site::Promote(arguments) => promotion::promote(connection, arguments).await,
     }
 }
 
@@ -29,55 +30,42 @@ fn site_of(cluster: &PostgresCluster) -> Result<&SiteStatus> {
     Ok(site)
 }
 
+/// Prints what a user should know before the sites change their roles.
+fn print_briefing(site: &SiteStatus) {
+    terminal::note(&site.message);
+    if !site.unread_repositories.is_empty() {
+        let names = site.unread_repositories.join(", ");
+        terminal::warn(&format!("this site cannot read what its partner reports in: {names}"));
+    }
+    for message in site.conflict.iter().chain(site.warnings.iter().map(|warning| &warning.message)) {
+        terminal::warn(message);
+    }
+}
+
 async fn switch_over(connection: &Connection, arguments: &cli::Operation) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.cluster).await?;
     let site = site_of(&cluster.object)?;
     ensure!(site.role == SiteRole::Active, "this is the standby site; run the command at the active one");
+    let epoch = current_epoch(&cluster.object)?;
+    print_briefing(site);
     if site.state != SiteState::Current {
-        terminal::note(&format!("the switchover is refused unless this ends soon: {}", site.message));
+        terminal::note("the switchover is refused unless the partner is current soon");
     }
-    let request =
-        SiteSwitchover { cluster_uid: site.cluster_uid.clone(), epoch: current_epoch(&cluster.object)? };
-    // Only the partner's report shows that its primary runs.
-    let done = |it: &PostgresCluster| match (
-        it.site_status().filter(|_| it.is_standby_site()),
-        SiteSwitchover::status(it),
-    ) {
-        (Some(site), Some(answer)) if site.state == SiteState::Current => {
-            Progress::Done(answer.message.clone())
-        }
-        (Some(site), _) => Progress::Running(site.message.clone()),
-        (None, _) => Progress::Unseen,
-    };
-    run_request(&cluster, "the switchover", &request, arguments.waiting, done).await
+    let request = SiteSwitchover { cluster_uid: site.cluster_uid.clone(), epoch };
+    make_way(&cluster, &request).await?;
+    let text = request.write();
+    let mut stall = StallWatch::default();
+    let check = |now: &PostgresCluster| stall.check(progress::<SiteSwitchover>(now, &text, await_partner));
+    send_and_follow(&cluster, "the switchover", &request, arguments.waiting, check).await
 }
 
-async fn promote(connection: &Connection, arguments: &cli::SitePromote) -> Result<Outcome> {
-    let cli::SitePromote { allow_data_loss, stop_partner, ref confirmed } = *arguments;
-    let cluster = connection.cluster(&confirmed.operation.cluster).await?;
-    let site = site_of(&cluster.object)?;
-    ensure!(site.role == SiteRole::Standby, "this site is active already");
-    let epoch = current_epoch(&cluster.object)?;
-    let shown = |time: &Option<Time>| {
-        time.as_ref().map_or_else(|| "an unknown time".to_owned(), |it| format!("{:.0}", it.0))
+/// Ends a switchover only with the partner's report, because nothing else shows that its primary runs.
+fn await_partner(cluster: &PostgresCluster) -> Progress {
+    let Some(site) = cluster.site_status().filter(|site| site.role == SiteRole::Standby) else {
+        return Progress::Unseen;
     };
-    terminal::note(&format!(
-        "the last commit that this site has replayed is from {}, and the partner last reported at {}; later commits are lost unless they are archived",
-        shown(&site.last_replayed_commit),
-        shown(&site.partner_reported_at)
-    ));
-    terminal::note("keep clients away from the partner: it accepts writes until it reads of this promotion");
-    if !confirmed.yes {
-        let name = cluster.object.name_any();
-        terminal::confirm(&format!("This makes {name} in {} the active site.", cluster.namespace()), &name)?;
+    match SiteSwitchover::status(cluster) {
+        Some(answer) if site.state == SiteState::Current => Progress::Done(answer.message.clone()),
+        _ => Progress::Running(site.message.clone()),
     }
-    let request = SitePromote {
-        cluster_uid: site.cluster_uid.clone(),
-        epoch,
-        allow_data_loss,
-        stop_partner,
-        skip_wait: false,
-    };
-    run_request(&cluster, "the promotion", &request, confirmed.operation.waiting, |it| new_leader(it, epoch))
-        .await
 }

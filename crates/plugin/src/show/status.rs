@@ -3,6 +3,7 @@
 mod findings;
 mod import;
 mod operator_lease;
+mod site;
 mod staleness;
 mod text;
 
@@ -41,6 +42,8 @@ pub(super) struct Overview {
     upgrade: Option<api::major_upgrade::UpgradeStatus>,
     #[serde(skip_serializing_if = "Option::is_none")]
     import: Option<api::ImportStatus>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    site: Option<site::SiteOverview>,
     #[serde(skip)]
     has_backup_spec: bool,
 }
@@ -135,6 +138,7 @@ impl Overview {
             logical_slots: status.logical_slots,
             upgrade: status.upgrade,
             import: import::current(cluster).cloned(),
+            site: site::SiteOverview::of(cluster),
             has_backup_spec: cluster.spec.backup.is_some(),
         }
     }
@@ -190,7 +194,9 @@ impl Member {
             ready: if ready && is_silent { None } else { Some(ready) },
             has_stream_fault: stream_fault.is_some(),
             state: state.to_owned(),
-            lag_bytes: leader.and_then(|leader| agents.lag(leader, &name)),
+            lag_bytes: leader
+                .and_then(|leader| agents.lag(leader, &name))
+                .or_else(|| site::lag_of_member(cluster, agents, &name)),
             node: pod.and_then(|pod| pod.spec.as_ref()?.node_name.clone()),
             version: reported.and_then(|it| it.version.as_ref()?.split(' ').next().map(str::to_owned)),
             volume_used_bytes: volume.map(|(used, _)| used),

@@ -66,6 +66,7 @@ pub(super) fn find(
     why_stale: Option<String>,
 ) -> Vec<Finding> {
     let mut found = of_conditions(cluster);
+    super::site::add_findings(cluster, &mut found);
     let mut add = |subject: &str, message: String, needs_attention| {
         found.push(Finding { subject: subject.to_owned(), message, needs_attention });
     };

@@ -2,6 +2,7 @@
 
 use console::style;
 
+use super::site::SiteOverview;
 use super::{Member, Overview};
 use crate::moment;
 use crate::terminal::{bytes, cell, plain, table};
@@ -17,6 +18,7 @@ pub(super) fn of_one(overview: &Overview) -> String {
         let header = ["SLOT", "DATABASE", "STATE", "RETAINED", "READY ON"];
         lines.push(format!("\n{}", table(header, slots.iter().map(slot_row))));
     }
+    lines.extend(overview.site.iter().flat_map(SiteOverview::lines));
     lines.extend(overview.import.iter().flat_map(super::import::lines));
     for (title, needs_attention) in [(style("Needs attention").red(), true), (style("Notes").yellow(), false)]
     {
@@ -37,6 +39,10 @@ pub(super) fn of_one(overview: &Overview) -> String {
         plain(&format!("{at}, {from} to {}{duration}{}: {}", last.to, lost.unwrap_or_default(), last.reason))
     });
     lines.push(format!("\nLast failover   {failover}"));
+    if overview.site.as_ref().is_some_and(SiteOverview::is_standby) {
+        lines.push("Restorable      see the active site, which makes the backups".to_owned());
+        return lines.join("\n");
+    }
     if overview.repositories.is_empty() {
         let why = if overview.has_backup_spec {
             "not reported yet"
