@@ -95,6 +95,11 @@ impl ApplyOutcome {
         self.lasting_obstacle(Duty::Settings).is_some()
     }
 
+    /// Whether a lasting error keeps even a single request out of the members' settings.
+    pub fn are_requests_blocked(&self) -> bool {
+        self.lasting_obstacle(Duty::Requests).is_some()
+    }
+
     /// Whether a lasting error holds back a rotation of the certificate authority.
     pub fn is_rotation_blocked(&self) -> bool {
         self.lasting_obstacle(Duty::Certificates).is_some()
@@ -179,10 +184,7 @@ pub async fn apply(
 
     // The remaining duties need no accepted spec. Each makes up for one that has not been done.
     if desired.is_none() || outcome.are_settings_blocked() {
-        outcome
-            .duties
-            .run(Duty::RequestWithdrawal, settings_patch::withdraw_requests(calls, &observed.cluster))
-            .await;
+        outcome.duties.run(Duty::Requests, settings_patch::update_requests(calls, observed)).await;
     }
     let ApplyOutcome { duties, certificates, is_backup_key_lost, .. } = &mut *outcome;
     if !duties.is_done(Duty::Settings) {

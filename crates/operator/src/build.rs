@@ -140,7 +140,8 @@ fn build_members(
         settings: MemberSettings {
             report_usage: volumes.needs_usage,
             original: original::describe(observed),
-            site_order: crate::site::requests::order(observed, cluster),
+            site_order: crate::site::requests::order(observed, Some(cluster)),
+            site_removal: crate::site::departure::find_pending(observed).map(|pending| pending.removal),
             ..config_map::member_settings(cluster, &plan.instructions, &[])
         },
         plan,

@@ -122,7 +122,7 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
     )?;
     let pools = Box::pin(pool_objects::read(calls, resource, stateful_set.as_ref(), &claims)).await?;
     let stateful_set = stateful_set.filter(|set| !pool_objects::is_of_other_cluster(set, resource));
-    let settings = if needs_settings(resource, templates.as_ref()) {
+    let settings = if needs_settings(resource, templates.as_ref()) || may_be_site(&record) {
         calls.get::<ConfigMap>(namespace, &names::settings(cluster)).await?
     } else {
         None
@@ -195,6 +195,11 @@ pub fn needs_settings(cluster: &PostgresCluster, templates: Option<&ConfigMap>) 
         || cluster.spec.durability.mode == api::DurabilityMode::Async
         || cluster.spec.durability.across_zones
         || cluster.annotations().keys().any(|key| key.starts_with(names::labels::REPLAY_PREFIX))
+}
+
+/// The settings of a site hold the request that its members work on, and a `site` that has left the spec.
+pub fn may_be_site(record: &RecordRead) -> bool {
+    !matches!(record, RecordRead::Known(snapshot) if snapshot.record().site.is_none())
 }
 
 async fn read_named_secrets(

@@ -64,6 +64,7 @@ pub async fn report_status(
     if cluster.spec.site.is_none()
         && cluster.site_status().is_some()
         && inputs.observed.facts.leadership.accepts_writes()
+        && crate::site::departure::find_pending(inputs.observed).is_none()
     {
         calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "site").await?;
     }
@@ -72,6 +73,7 @@ pub async fn report_status(
     }
     events::send_events(events, cluster, &status, applied).await;
     events::report_requests(events, cluster, &status).await;
+    events::report_promotion(events, inputs.observed, &status).await;
     events::report_upgrade(events, cluster, &status).await;
     events::report_import(events, cluster, &status).await;
     if inputs.is_login_assumed {

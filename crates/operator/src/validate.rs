@@ -65,9 +65,10 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let taken = observed.objects.pools.taken.get(&PoolId::Default).cloned().map(SpecRefusal::NameTaken);
     let cluster = taken
         .map_or_else(|| check_storage_class(observed), Err)
-        .and_then(|()| crate::site::validation::check(observed))
+        .and_then(|()| crate::site::validation::check(observed).map_err(SpecRefusal::Site))
         .and_then(|()| validate_or_keep_template(observed, defaults, &earlier))
-        .and_then(|cluster| import::check(observed, cluster.choices.version).map(|()| cluster));
+        .and_then(|cluster| import::check(observed, cluster.choices.version).map(|()| cluster))
+        .map(|cluster| crate::site::departure::keep_in_force(observed, cluster));
     let ready = observed.facts.members.values().filter(|it| it.pool == PoolId::Default && it.ready);
     let cluster =
         cluster.map(|cluster| with_volume_sizes(observed, cluster)).map(|cluster| ValidatedCluster {

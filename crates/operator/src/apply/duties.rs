@@ -43,7 +43,8 @@ pub(super) enum Duty {
     Members,
     Pools,
     WalSwitch,
-    RequestWithdrawal,
+    /// The requests in the members' settings, while the rest of those cannot be written.
+    Requests,
     Replay,
     /// The renewal of certificates that were not written from the spec.
     Renewal,
@@ -69,7 +70,7 @@ impl Duty {
             | Self::VolumeSizes
             | Self::Pools
             | Self::WalSwitch
-            | Self::RequestWithdrawal
+            | Self::Requests
             | Self::Replay
             | Self::Renewal => &[],
             // Clients learn of a new authority from the application's Secret.

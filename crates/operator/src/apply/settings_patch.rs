@@ -8,14 +8,18 @@ use kubernetes::Calls;
 use serde_json::json;
 
 use super::ApplyError;
-use crate::{ownership::is_owned_by, writes::merge_patch};
+use crate::{dereference::ObservedCluster, ownership::is_owned_by, site, writes::merge_patch};
 
 /// Takes a switchover or a forced promotion back. Otherwise the members would keep a request whose annotation
 /// the user has removed. No major upgrade may begin either.
-pub(super) async fn withdraw_requests(calls: &Calls, cluster: &PostgresCluster) -> Result<(), ApplyError> {
-    let action = "take a request out of the members' settings";
-    edit(calls, cluster, action, |settings| {
-        (settings.switchover, settings.promote) = (None, None);
+///
+/// Only the promotion of a site is passed on, because a mistake elsewhere must not prolong an outage.
+pub(super) async fn update_requests(calls: &Calls, observed: &ObservedCluster) -> Result<(), ApplyError> {
+    let action = "update the requests in the members' settings";
+    edit(calls, &observed.cluster, action, |settings| {
+        settings.switchover = None;
+        settings.promote = None;
+        settings.site_order = site::requests::order(observed, None);
         settings.upgrade = settings.upgrade.take().map(UpgradeSettings::without_consent);
     })
     .await

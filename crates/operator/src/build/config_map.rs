@@ -135,7 +135,8 @@ pub fn settings(cluster: &ValidatedCluster, settings: &MemberSettings) -> Result
 pub fn paused(cluster: &ValidatedCluster, there: &ConfigMap) -> Result<Option<ConfigMap>, SettingsError> {
     let text = there.data.as_ref().and_then(|data| data.get(names::SETTINGS_KEY));
     let current = text.map(|text| MemberSettings::from_json(text)).transpose()?;
-    let Some(current) = current.filter(|current| !current.paused || current.promote.is_some()) else {
+    let Some(current) = current.filter(|it| !it.paused || it.promote.is_some() || it.site_order.is_some())
+    else {
         return Ok(None);
     };
     settings(cluster, &current.paused()).map(Some)

@@ -81,6 +81,8 @@ pub struct ClusterFacts {
     pub tokens: RefusedTokens,
     /// Whether the record is in asynchronous mode.
     pub is_async: bool,
+    /// Whether this standby site catches up for a promotion, which any member's absence could set back.
+    pub is_promoting_site: bool,
     pub upgrade: Option<ObservedUpgrade>,
     pub faults: VolumeFaults,
     /// Set if a member knows a newer record than the Lease holds. Says why the Lease stays, and what to do.
@@ -229,6 +231,7 @@ impl ClusterFacts {
             refused_successors: BTreeMap::new(),
             tokens: RefusedTokens::find(observed, now),
             is_async: record.is_some_and(ha::Record::has_lease),
+            is_promoting_site: record.is_some_and(|it| crate::site::requests::is_promoting(cluster, it)),
             upgrade: None,
             faults: VolumeFaults::default(),
             outdated_record: None,
@@ -370,7 +373,9 @@ fn is_writable(
 ) -> bool {
     let Some(record) = observed.known_record() else { return false };
     let Some(leader) = &record.leader else { return false };
-    let service = cluster.spec.services.write_name(&cluster.name_any());
+    // A site can be promoted while its spec is refused. Its leader then routes the Service of its settings.
+    let in_force = record.site.as_ref().and_then(|_| observed.member_settings()).map(|it| it.services.write);
+    let service = in_force.unwrap_or_else(|| cluster.spec.services.write_name(&cluster.name_any()));
     let is_open = |family| {
         observed.slices.get(&slice_name(&service, family)).is_some_and(|slice| {
             slice.epoch == Some(record.epoch)

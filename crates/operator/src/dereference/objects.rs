@@ -61,7 +61,8 @@ pub struct ObservedObjects {
     /// The ConfigMap `<cluster>-template`. It stores the last good pod template for rollbacks, and the values
     /// that the operator chose for omitted spec fields (`Choices`). Members cannot write it.
     pub templates: Option<ConfigMap>,
-    /// The ConfigMap with the members' settings. Fetched only if [`super::needs_settings`] says so.
+    /// The ConfigMap with the members' settings. Fetched only if [`super::needs_settings`] or
+    /// [`super::may_be_site`] says so.
     pub settings: Option<ConfigMap>,
     /// The EndpointSlices with the cluster's label, by name.
     pub slices: BTreeMap<String, SliceState>,

@@ -1,9 +1,13 @@
 //! Decides what becomes of the requests that change which site is active.
 
+mod outcome;
+
+use std::ops::ControlFlow;
+
+use api::PostgresCluster;
 use api::requests::{Request, RequestReason as Reason};
-use api::site::{SiteOrder, SitePromote, SiteSwitchover};
+use api::site::{SiteOrder, SitePromote, SitePromotion, SiteRole, SiteSwitchover};
 use ha::Record;
-use ha::site::{SiteRefusal, SiteRequestKind};
 
 use crate::build::requests::{Verdict, final_status};
 use crate::dereference::ObservedCluster;
@@ -12,6 +16,32 @@ use crate::validate::cluster::ValidatedCluster;
 pub(crate) const NEEDS_PRIMARY: &str =
     "this was the standby site, which has no primary; `kubectl matriarch site` changes which site is active";
 const ASK_AGAIN: &str = "ask again with `kubectl matriarch site`";
+
+/// What the switchover and the promotion of a site have in common.
+trait RequestForSite: Request {
+    fn cluster_uid(&self) -> &str;
+    fn order(&self) -> SiteOrder;
+}
+
+impl RequestForSite for SiteSwitchover {
+    fn cluster_uid(&self) -> &str {
+        &self.cluster_uid
+    }
+
+    fn order(&self) -> SiteOrder {
+        SiteOrder::Switchover { epoch: self.epoch }
+    }
+}
+
+impl RequestForSite for SitePromote {
+    fn cluster_uid(&self) -> &str {
+        &self.cluster_uid
+    }
+
+    fn order(&self) -> SiteOrder {
+        SiteOrder::Promote { epoch: self.epoch, stop_partner: self.stop_partner, skip_wait: self.skip_wait }
+    }
+}
 
 /// The final answer to a request that only a cluster with a leader can carry out.
 pub(crate) fn refuse_at_standby<R: Request, Step>(observed: &ObservedCluster) -> Option<Verdict<Step>> {
@@ -22,81 +52,104 @@ pub(crate) fn refuse_at_standby<R: Request, Step>(observed: &ObservedCluster) ->
         .then(|| Verdict::new(Reason::OtherSite, NEEDS_PRIMARY))
 }
 
+/// `valid` is `None` if the spec is refused. A switchover is planned, so it can wait for a correction.
 pub(crate) fn switchover(
     observed: &ObservedCluster,
     valid: Option<&ValidatedCluster>,
 ) -> Option<Verdict<SiteOrder>> {
-    decide(observed, valid, |it: SiteSwitchover| (it.cluster_uid, SiteOrder::Switchover { epoch: it.epoch }))
+    let request = match admit::<SiteSwitchover>(observed, SiteSwitchover::text(&observed.cluster)?) {
+        ControlFlow::Continue(request) => request,
+        ControlFlow::Break(verdict) => return Some(verdict),
+    };
+    if observed.cluster.spec.site.is_none() {
+        return Some(other_site());
+    }
+    let running = Verdict::new(Reason::InProgress, "the partner catches up, and the primary then stops");
+    Some(Verdict::held_up(valid).unwrap_or_else(|| running.with(request.order())))
 }
 
-pub(crate) fn promote(
-    observed: &ObservedCluster,
-    valid: Option<&ValidatedCluster>,
-) -> Option<Verdict<SiteOrder>> {
-    decide(observed, valid, |it: SitePromote| {
-        (
-            it.cluster_uid,
-            SiteOrder::Promote { epoch: it.epoch, stop_partner: it.stop_partner, skip_wait: it.skip_wait },
-        )
-    })
+/// A promotion needs no accepted spec: it ends an outage, and the members run it with the settings they have.
+pub(crate) fn promote(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> {
+    let cluster = &observed.cluster;
+    let request = match admit::<SitePromote>(observed, SitePromote::text(cluster)?) {
+        ControlFlow::Continue(request) => request,
+        ControlFlow::Break(verdict) if verdict.reason == Reason::Completed => {
+            return Some(describe_completion(observed).unwrap_or(verdict));
+        }
+        ControlFlow::Break(verdict) => return Some(verdict),
+    };
+    if cluster.spec.paused {
+        return Some(Verdict::paused());
+    }
+    let reported = cluster.site_status().and_then(|site| site.promotion_of(request.epoch));
+    let message = reported.map_or_else(
+        || "the members replay what the repositories have, and the best copy then takes over".to_owned(),
+        SitePromotion::describe_progress,
+    );
+    Some(Verdict::new(Reason::InProgress, message).with(request.order()))
 }
 
-/// The site's role allows at most one of the two.
-pub(crate) fn order(observed: &ObservedCluster, valid: &ValidatedCluster) -> Option<SiteOrder> {
-    [switchover, promote].iter().find_map(|decide| decide(observed, Some(valid))?.step)
+/// The request that the members should work on. The site's role allows at most one of the two.
+pub(crate) fn order(observed: &ObservedCluster, valid: Option<&ValidatedCluster>) -> Option<SiteOrder> {
+    [switchover(observed, valid), promote(observed)].into_iter().find_map(|verdict| verdict?.step)
 }
 
-fn decide<R: Request>(
-    observed: &ObservedCluster,
-    valid: Option<&ValidatedCluster>,
-    read: fn(R) -> (String, SiteOrder),
-) -> Option<Verdict<SiteOrder>> {
-    let (uid, order) = match R::parse(R::text(&observed.cluster)?) {
-        Ok(request) => read(request),
-        Err(error) => return Some(Verdict::unreadable(&error, ASK_AGAIN)),
+/// Whether the members of this standby site are asked to take over, and have not answered yet.
+pub(crate) fn is_promoting(cluster: &PostgresCluster, record: &Record) -> bool {
+    final_status::<SitePromote>(cluster).is_none()
+        && SitePromote::of(cluster).is_some_and(|request| {
+            names_site(&request, record) && outcome::find(record, request.order()).is_none()
+        })
+}
+
+/// What the members say against the promotion that has made this site active. Returns `None` if they report
+/// on no such promotion.
+pub(crate) fn warnings_after_promotion(observed: &ObservedCluster) -> Option<Vec<String>> {
+    let request = SitePromote::of(&observed.cluster)?;
+    let record = observed.objects.known_record().filter(|record| !record.is_standby_site())?;
+    let takeover = record.site.as_ref()?.progress.takeover()?;
+    outcome::find(record, request.order())
+        .filter(|it| it.reason == Reason::Completed && takeover.is_forced)?;
+    let site = observed.cluster.site_status().filter(|site| site.role == SiteRole::Active)?;
+    let backup = observed.objects.member_settings()?.backup;
+    Some(site.warnings_after_promotion(request.epoch, backup.as_ref()))
+}
+
+/// Keeps the message of a finished promotion current, because the notice reaches the repositories later.
+fn describe_completion(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> {
+    let warnings = warnings_after_promotion(observed)?;
+    let mut parts = vec![outcome::name_active_site(observed.objects.known_record()?.site.as_ref()?)];
+    parts.extend(warnings);
+    Some(Verdict::new(Reason::Completed, parts.join("; ")))
+}
+
+/// Continues with the request in `text` if it is for this site and can still run.
+fn admit<R: RequestForSite>(observed: &ObservedCluster, text: &str) -> ControlFlow<Verdict<SiteOrder>, R> {
+    let request = match R::parse(text) {
+        Ok(request) => request,
+        Err(error) => return ControlFlow::Break(Verdict::unreadable(&error, ASK_AGAIN)),
     };
     if let Some(earlier) = final_status::<R>(&observed.cluster) {
-        return Some(Verdict::repeat(earlier));
+        return ControlFlow::Break(Verdict::repeat(earlier));
     }
+    let order = request.order();
     let Some(record) = observed.objects.known_record() else {
-        // One failed read must not withdraw a request that the members work on.
-        let passed_on =
-            observed.objects.member_settings().and_then(|it| it.site_order).filter(|it| *it == order);
-        return Some(Verdict { step: passed_on, ..Verdict::unknown_leader() });
+        // One failed read must not withdraw a request that the members work on, even if a flag has changed.
+        let passed_on = observed.objects.member_settings().and_then(|settings| settings.site_order);
+        let step = passed_on.filter(|earlier| outcome::is_same_request(*earlier, order));
+        return ControlFlow::Break(Verdict { step, ..Verdict::unknown_leader() });
     };
-    if record.cluster_uid != uid || record.site.is_none() || valid.is_some_and(|it| it.spec.site.is_none()) {
-        return Some(Verdict::new(
-            Reason::OtherSite,
-            format!("this cluster is not the site that the request names; {ASK_AGAIN}"),
-        ));
+    if !names_site(&request, record) {
+        return ControlFlow::Break(other_site());
     }
-    let next = match order {
-        SiteOrder::Switchover { .. } => "the partner catches up, and the primary then stops",
-        SiteOrder::Promote { .. } => {
-            "the members replay what the repositories have, and the best copy then takes over"
-        }
-    };
-    find_outcome(record, order)
-        .or_else(|| Verdict::held_up(valid))
-        .or_else(|| Some(Verdict::new(Reason::InProgress, next).with(order)))
+    outcome::find(record, order).map_or(ControlFlow::Continue(request), ControlFlow::Break)
 }
 
-/// `None` if the request can still run.
-fn find_outcome(record: &Record, order: SiteOrder) -> Option<Verdict<SiteOrder>> {
-    let (SiteOrder::Switchover { epoch } | SiteOrder::Promote { epoch, .. }) = order;
-    let (site, is_switchover) = (record.site.as_ref()?, matches!(order, SiteOrder::Switchover { .. }));
-    let answer = site.answer.filter(|it| {
-        it.request.epoch.0 == epoch && (it.request.kind == SiteRequestKind::Switchover) == is_switchover
-    });
-    let (reason, message) = match answer.map(|answer| answer.refusal) {
-        Some(None) if is_switchover && site.notices.end.is_some() => (Reason::InProgress, "this site has stopped, and waits for its partner to take over; if that is gone, run `kubectl matriarch site promote --allow-data-loss` here".to_owned()),
-        Some(None) => (Reason::Completed, format!("{} is the active site", site.notices.start.site)),
-        Some(Some(why @ SiteRefusal::Withdrawn)) => (Reason::EpochOver, format!("{why}; {ASK_AGAIN}")),
-        Some(Some(why)) => (Reason::PartnerState, why.to_string()),
-        None if epoch < record.epoch.0 => (Reason::EpochOver, format!("epoch {epoch} has ended without it, for example by a failover, or because the last WAL could not be archived; {ASK_AGAIN}")),
-        None if epoch > record.epoch.0 => (Reason::EpochAhead, format!("epoch {epoch} had not begun when the request was made; {ASK_AGAIN}")),
-        None if is_switchover == record.is_standby_site() => (Reason::OtherSite, "a switchover is asked for at the active site, and a promotion at the standby site".to_owned()),
-        None => return None,
-    };
-    Some(Verdict::new(reason, message))
+fn names_site(request: &impl RequestForSite, record: &Record) -> bool {
+    record.site.is_some() && record.cluster_uid == request.cluster_uid()
+}
+
+fn other_site() -> Verdict<SiteOrder> {
+    let message = format!("this cluster is not the site that the request names; {ASK_AGAIN}");
+    Verdict::new(Reason::OtherSite, message)
 }

@@ -1,38 +1,99 @@
 //! Refuses the specs with which two sites could not follow each other.
 
+use api::PostgresClusterSpec;
+use api::site::Site;
+use ha::site::SiteRecord;
 use kube::ResourceExt as _;
 
 use crate::dereference::ObservedCluster;
-use crate::validate::refusal::SpecRefusal;
 
-pub(crate) fn check(observed: &ObservedCluster) -> Result<(), SpecRefusal> {
-    find_mistake(observed).map_or(Ok(()), |why| Err(SpecRefusal::Site(why)))
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SiteMistake {
+    #[error(
+        "site: can only be removed while this site accepts writes; write it again, and switch over to this \
+         site first"
+    )]
+    RemovedAtStandby,
+    #[error(
+        "site: the data belongs to the site {0}, whose partner may have taken over; write site and its \
+         repositories again, so that the members can check that, and remove them once the cluster is Ready"
+    )]
+    RemovedWithSettings(String),
+    #[error(
+        "site.group: this site has met its partner in the group {0}, and cannot change it; if the partner \
+         has begun a new group, as after going back in time, delete this site with its PVCs and its Lease \
+         and create it anew, which destroys its copy of the data; otherwise write {0} again"
+    )]
+    OtherGroup(String),
+    #[error(
+        "update.major: a standby site cannot be upgraded; remove the field, upgrade the active site, and \
+         then create this site anew with that version, which destroys its copy of the data"
+    )]
+    UpgradeAtStandby,
+    #[error(
+        "site: sites exchange WAL through object storage; add the same s3, azure or gcs repository to \
+         spec.backup at both"
+    )]
+    NoStore,
+    #[error(
+        "site: the repository {0} must name its encryptionSecret, or each site would generate a key of its \
+         own; in a running cluster name the generated Secret, and copy it to the partner"
+    )]
+    UnnamedKey(String),
 }
 
-fn find_mistake(observed: &ObservedCluster) -> Option<String> {
-    let (spec, record) = (&observed.cluster.spec, observed.objects.known_record());
-    let is_standby = record.map_or_else(|| observed.cluster.is_standby_site(), ha::Record::is_standby_site);
-    if spec.site.is_none() {
-        let is_unconfirmed =
-            record.and_then(|it| it.site.as_ref()).is_some_and(|site| site.progress.is_unconfirmed());
-        return (is_standby || is_unconfirmed).then(|| "site: can only be removed while this site accepts writes; write it again, and switch over to this site first".to_owned());
+pub(crate) fn check(observed: &ObservedCluster) -> Result<(), SiteMistake> {
+    let spec = &observed.cluster.spec;
+    let Some(site) = &spec.site else { return check_removal(observed) };
+    check_group(observed, site)?;
+    if is_standby(observed) && spec.update.major.is_some() {
+        return Err(SiteMistake::UpgradeAtStandby);
     }
-    let wanted = spec.site.as_ref()?.group_of(&observed.cluster.namespace()?, &observed.cluster.name_any());
-    if let Some(group) = record.and_then(|it| it.site.as_ref()?.group.as_ref()).filter(|it| **it != wanted) {
-        return Some(format!(
-            "site.group: this site has met its partner in the group {group}, and would not hear of it in another; write that group again"
-        ));
+    check_stores(spec)
+}
+
+fn recorded_site(observed: &ObservedCluster) -> Option<&SiteRecord> {
+    observed.objects.known_record()?.site.as_deref()
+}
+
+/// The members' last report stands in for a record that cannot be read.
+fn is_standby(observed: &ObservedCluster) -> bool {
+    let record = observed.objects.known_record();
+    record.map_or_else(|| observed.cluster.is_standby_site(), ha::Record::is_standby_site)
+}
+
+/// Accepts a spec without `site` only if [`super::departure`] can look for a successor, or need not.
+fn check_removal(observed: &ObservedCluster) -> Result<(), SiteMistake> {
+    let recorded = recorded_site(observed);
+    if is_standby(observed) || recorded.is_some_and(|site| site.progress.is_unconfirmed()) {
+        return Err(SiteMistake::RemovedAtStandby);
     }
-    if is_standby && spec.update.major.is_some() {
-        return Some("update.major: a standby site cannot be upgraded; remove the field, upgrade the active site, and then create this site anew with that version, which destroys its copy of the data".to_owned());
+    let Some(site) = recorded.filter(|site| !site.has_left) else { return Ok(()) };
+    // Agents before revision 5 left their group without a note in the record.
+    let runs_without_site =
+        observed.objects.stateful_set.is_some() && observed.cluster.site_status().is_none();
+    if runs_without_site || observed.objects.member_settings().is_some() {
+        Ok(())
+    } else {
+        Err(SiteMistake::RemovedWithSettings(site.notices.start.site.clone()))
     }
+}
+
+/// In another group, a site would not hear of its partner's promotion.
+fn check_group(observed: &ObservedCluster, site: &Site) -> Result<(), SiteMistake> {
+    let cluster = &observed.cluster;
+    let wanted = site.group_of(&cluster.namespace().unwrap_or_default(), &cluster.name_any());
+    match recorded_site(observed).and_then(|recorded| recorded.group.as_ref()) {
+        Some(group) if *group != wanted => Err(SiteMistake::OtherGroup(group.clone())),
+        _ => Ok(()),
+    }
+}
+
+fn check_stores(spec: &PostgresClusterSpec) -> Result<(), SiteMistake> {
     let stores: Vec<_> = spec.backup.iter().flat_map(api::Backup::site_stores).collect();
     if stores.is_empty() {
-        return Some("site: sites exchange WAL through object storage; add the same s3, azure or gcs repository to spec.backup at both".to_owned());
+        return Err(SiteMistake::NoStore);
     }
-    let unnamed = stores.iter().find(|store| store.encryption_secret.is_none())?;
-    Some(format!(
-        "site: the repository {} must name its encryptionSecret, or each site would generate a key of its own; in a running cluster name the generated Secret, and copy it to the partner",
-        unnamed.name
-    ))
+    let unnamed = stores.iter().find(|store| store.encryption_secret.is_none());
+    unnamed.map_or(Ok(()), |store| Err(SiteMistake::UnnamedKey(store.name.clone())))
 }

@@ -3,7 +3,8 @@
 use api::{
     PostgresCluster, PostgresClusterStatus,
     conditions::{reasons, types},
-    requests::{RequestState, RequestStatus},
+    requests::{Request as _, RequestState, RequestStatus},
+    site::SitePromote,
 };
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
@@ -11,6 +12,8 @@ use kubernetes::events::{EventRecorder, Severity};
 use crate::{
     apply::{ApplyOutcome, Changes},
     build::plan::actions::PodDeletion,
+    dereference::ObservedCluster,
+    site::requests::warnings_after_promotion,
 };
 
 /// `status` is the new status, and `cluster.status` the previous one.
@@ -135,6 +138,22 @@ pub(super) async fn report_requests(
             let note = format!("{name}: the annotation was removed; what has begun may still finish");
             events.publish(cluster, Severity::Normal, "RequestWithdrawn", "Request", &note).await;
         }
+    }
+}
+
+/// Warns if a promoted site lacks archived commits or cannot tell its partner. The request's entry holds the
+/// same warnings, so an unchanged entry means that they have been sent.
+pub(super) async fn report_promotion(
+    events: &EventRecorder,
+    observed: &ObservedCluster,
+    status: &PostgresClusterStatus,
+) {
+    let cluster = &observed.cluster;
+    let warnings = warnings_after_promotion(observed).unwrap_or_default();
+    if !warnings.is_empty() && SitePromote::status(cluster) != status.requests.get(SitePromote::NAME) {
+        let note = warnings.join("; ");
+        tracing::warn!(cluster = %cluster.name_any(), note, "promotion");
+        events.publish(cluster, Severity::Warning, "PromotionIncomplete", "Request", &note).await;
     }
 }
 

@@ -43,7 +43,7 @@ pub(super) fn all(
         ),
         entry::<Promote, _>(cluster, promote::decide(observed, valid)),
         entry::<SiteSwitchover, _>(cluster, site::requests::switchover(observed, valid)),
-        entry::<SitePromote, _>(cluster, site::requests::promote(observed, valid)),
+        entry::<SitePromote, _>(cluster, site::requests::promote(observed)),
         entry::<ReplaceVolumes, _>(cluster, volume_replacement(observed, desired, applied)),
         entry::<Restart, _>(cluster, Restart::of(cluster).map(|it| restart(observed, desired, applied, &it))),
         entry::<RotateCa, _>(
@@ -54,10 +54,12 @@ pub(super) fn all(
     let mut entries: Entries = entries.into_iter().flatten().collect();
     let Verdict::<()> { reason, message, .. } = Verdict::blocked();
     for (name, status) in &mut entries {
-        let is_in_settings = [Switchover::NAME, Promote::NAME, SiteSwitchover::NAME, SitePromote::NAME]
-            .contains(&name.as_str());
+        let is_in_settings = [Switchover::NAME, Promote::NAME, SiteSwitchover::NAME].contains(&name.as_str());
         let is_blocked = if is_in_settings {
             applied.are_settings_blocked()
+        } else if name == SitePromote::NAME {
+            let needs_old_settings = desired.is_none() || applied.are_settings_blocked();
+            applied.are_requests_blocked() || (needs_old_settings && observed.objects.settings.is_none())
         } else if name == RotateCa::NAME {
             applied.is_rotation_blocked()
         } else {

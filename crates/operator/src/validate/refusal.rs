@@ -71,7 +71,7 @@ pub enum SpecRefusal {
     #[error("{0}")]
     Memory(String),
     #[error("{0}")]
-    Site(String),
+    Site(crate::site::validation::SiteMistake),
     #[error("postgres.hba[{index}]: {why}")]
     Hba { index: usize, why: hba::Refused },
     #[error(

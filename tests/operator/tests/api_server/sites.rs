@@ -143,9 +143,10 @@ async fn a_stopped_site_keeps_site_and_does_not_start_without_its_settings() {
 async fn a_promotion_needs_no_accepted_spec() {
     let (world, _operator) = active_site("site-typo").await;
     let request = resign(&world).await;
+    let typo = json!({"name": "daily", "cron": "0 1 * * *", "type": "full", "repository": "aa"});
     let mistakes = [
         (json!({"tls": {"secret": {"name": "missing"}}}), "CertificatesValid", "missing"),
-        (json!({"postgres": {"hba": ["hots all all all md5"]}}), "SpecValid", "hba"),
+        (json!({"backup": {"schedules": [typo]}}), "SpecValid", "schedules"),
         (json!({"site": {"group": "other"}}), "SpecValid", "create it anew"),
     ];
     for (mistake, condition, words) in mistakes {
@@ -155,7 +156,7 @@ async fn a_promotion_needs_no_accepted_spec() {
             world.merge(&CLUSTER, "pg", &SitePromote { skip_wait, ..request.clone() }.patch()).await;
             let order = SiteOrder::Promote { epoch: 5, stop_partner: true, skip_wait };
             let settings = wait_for_settings(&world, |settings| settings.site_order == Some(order)).await;
-            assert!(settings.postgres.hba.is_empty());
+            assert_eq!(settings.backup.unwrap().schedules, None);
             wait_for_request(&world, &["Running"]).await;
         }
         world.merge(&CLUSTER, "pg", &SitePromote::withdrawal()).await;

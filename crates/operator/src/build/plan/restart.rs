@@ -32,6 +32,9 @@ pub fn decide_restart(facts: &ClusterFacts) -> RestartStep {
     let waiting =
         members().rev().filter(|(_, member)| member.pending_restart == Some(true)).map(|(pod, _)| pod);
     let Some(pod) = waiting.min_by_key(|pod| Some(*pod) == leader) else { return RestartStep::Done };
+    if facts.is_promoting_site {
+        return RestartStep::Wait(format!("{pod} does not restart while this site is being promoted"));
+    }
     if let Some(fault) = facts.members.keys().filter(|it| *it != pod).find_map(|it| facts.faults.describe(it))
     {
         return RestartStep::Wait(format!("{pod} does not restart for changed parameters while {fault}"));

@@ -37,6 +37,8 @@ pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDel
         }
         let why = match &member.obstacle {
             Some(obstacle) => obstacle.why(),
+            // A member is unready while it restores a backup for the promotion.
+            None if facts.is_promoting_site && !member.never_started => return None,
             None if targets.is_given_up(member) => "it does not become ready",
             None if member.never_started => "it never started",
             None if facts.leadership.is_uninitialised() => "there is no data yet",
@@ -103,6 +105,9 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     }
     let leader = match &facts.leadership {
         Leadership::Led { pod, .. } => pod,
+        Leadership::StandbySite if facts.is_promoting_site => {
+            return RollOutStep::Wait("no pod is replaced while this site is being promoted".to_owned());
+        }
         Leadership::StandbySite => {
             return old.last().map_or(RollOutStep::Done, |pod| replace(facts, pod, true));
         }

@@ -41,6 +41,9 @@ fn find_reason_to_keep(facts: &ClusterFacts, pool: &PoolFacts, leaving: &BTreeSe
     if facts.outdated_record.is_some() {
         return Some("no member is removed while the record (Lease) is outdated".to_owned());
     }
+    if facts.is_promoting_site {
+        return Some("no member is removed while this site is being promoted".to_owned());
+    }
     let intact = leaving
         .iter()
         .find(|pod| !pool.is_passive() && facts.is_ready(pod) && facts.faults.of(pod).is_none())?;
