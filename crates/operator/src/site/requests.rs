@@ -1,12 +1,13 @@
 //! Decides what becomes of the requests that change which site is active.
 
+pub(crate) mod completion;
 mod outcome;
 
 use std::ops::ControlFlow;
 
 use api::PostgresCluster;
 use api::requests::{Request, RequestReason as Reason};
-use api::site::{SiteOrder, SitePromote, SitePromotion, SiteRole, SiteSwitchover};
+use api::site::{SiteOrder, SitePromote, SitePromotion, SiteSwitchover};
 use ha::Record;
 
 use crate::build::requests::{Verdict, final_status};
@@ -74,7 +75,7 @@ pub(crate) fn promote(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> 
     let request = match admit::<SitePromote>(observed, SitePromote::text(cluster)?) {
         ControlFlow::Continue(request) => request,
         ControlFlow::Break(verdict) if verdict.reason == Reason::Completed => {
-            return Some(describe_completion(observed).unwrap_or(verdict));
+            return Some(completion::verdict(observed).unwrap_or(verdict));
         }
         ControlFlow::Break(verdict) => return Some(verdict),
     };
@@ -100,27 +101,6 @@ pub(crate) fn is_promoting(cluster: &PostgresCluster, record: &Record) -> bool {
         && SitePromote::of(cluster).is_some_and(|request| {
             names_site(&request, record) && outcome::find(record, request.order()).is_none()
         })
-}
-
-/// What the members say against the promotion that has made this site active. Returns `None` if they report
-/// on no such promotion.
-pub(crate) fn warnings_after_promotion(observed: &ObservedCluster) -> Option<Vec<String>> {
-    let request = SitePromote::of(&observed.cluster)?;
-    let record = observed.objects.known_record().filter(|record| !record.is_standby_site())?;
-    let takeover = record.site.as_ref()?.progress.takeover()?;
-    outcome::find(record, request.order())
-        .filter(|it| it.reason == Reason::Completed && takeover.is_forced)?;
-    let site = observed.cluster.site_status().filter(|site| site.role == SiteRole::Active)?;
-    let backup = observed.objects.member_settings()?.backup;
-    Some(site.warnings_after_promotion(request.epoch, backup.as_ref()))
-}
-
-/// Keeps the message of a finished promotion current, because the notice reaches the repositories later.
-fn describe_completion(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> {
-    let warnings = warnings_after_promotion(observed)?;
-    let mut parts = vec![outcome::name_active_site(observed.objects.known_record()?.site.as_ref()?)];
-    parts.extend(warnings);
-    Some(Verdict::new(Reason::Completed, parts.join("; ")))
 }
 
 /// Continues with the request in `text` if it is for this site and can still run.

@@ -13,7 +13,7 @@ use crate::{
     apply::{ApplyOutcome, Changes},
     build::plan::actions::PodDeletion,
     dereference::ObservedCluster,
-    site::requests::warnings_after_promotion,
+    site::requests::completion,
 };
 
 /// `status` is the new status, and `cluster.status` the previous one.
@@ -149,7 +149,7 @@ pub(super) async fn report_promotion(
     status: &PostgresClusterStatus,
 ) {
     let cluster = &observed.cluster;
-    let warnings = warnings_after_promotion(observed).unwrap_or_default();
+    let warnings = completion::warnings(observed);
     if !warnings.is_empty() && SitePromote::status(cluster) != status.requests.get(SitePromote::NAME) {
         let note = warnings.join("; ");
         tracing::warn!(cluster = %cluster.name_any(), note, "promotion");

@@ -203,4 +203,9 @@ async fn a_promotion_is_undisturbed_and_reported_to_its_end() {
     .await;
     report(&world, json!({"repositoriesWithoutNotice": ["a"]})).await;
     wait_for_request(&world, &["Done", "is active: a;"]).await;
+    for lacking in [json!([]), json!(["a", "b"])] {
+        report(&world, json!({"repositoriesWithoutNotice": lacking})).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        wait_for_request(&world, &["every repository has the notice"]).await;
+    }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use api::PostgresCluster;
 use api::requests::{Request as _, RequestState};
-use api::site::{SitePromote, SiteRole, SiteStatus, describe_time};
+use api::site::{PromotionStep, SitePromote, SiteRole, SiteStatus, describe_time};
 use kube::ResourceExt as _;
 use tokio::time::Instant;
 
@@ -123,6 +123,10 @@ impl PromotionWatch {
             let unknown = "the members have not reported whether the partner can learn of this promotion";
             self.warnings.push(format!("{unknown}; see `kubectl matriarch status`"));
         }
-        Progress::Done(success)
+        let promotion = site.and_then(|site| site.promotion_of(epoch));
+        Progress::Done(match promotion.filter(|it| it.step == PromotionStep::Complete) {
+            Some(complete) => format!("{success}; {}", complete.message),
+            None => success,
+        })
     }
 }

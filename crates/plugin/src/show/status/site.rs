@@ -63,19 +63,13 @@ impl SiteOverview {
     }
 }
 
-/// Adds what the members report about the sites, unless a condition in `found` says it already.
+/// Adds the members' warnings, unless a condition in `found` repeats them already.
 pub(super) fn add_findings(cluster: &PostgresCluster, found: &mut Vec<Finding>) {
-    let Some(site) = cluster.site_status() else { return };
-    let mut add = |subject: String, message: String, needs_attention| {
-        if !found.iter().any(|known| known.message.contains(&message)) {
-            found.push(Finding { subject, message, needs_attention });
+    for warning in cluster.site_status().iter().flat_map(|site| &site.warnings) {
+        if !found.iter().any(|known| known.message.contains(&warning.message)) {
+            let subject = format!("{:?}", warning.reason);
+            found.push(Finding { subject, message: warning.message.clone(), needs_attention: false });
         }
-    };
-    if let Some(message) = site.describe_missing_notice(cluster.spec.backup.as_ref()) {
-        add("Site".to_owned(), message, true);
-    }
-    for warning in &site.warnings {
-        add(format!("{:?}", warning.reason), warning.message.clone(), false);
     }
 }
 
