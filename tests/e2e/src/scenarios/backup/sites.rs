@@ -21,6 +21,18 @@ use crate::world::E2eWorld;
 const PAGE: &str = include_str!("../../../../../docs/standby-sites.md");
 const NOTES: &str = "SELECT string_agg(note, ' ' ORDER BY note) FROM notes";
 
+/// The page's sites and repositories. Each bucket becomes a prefix in the store of the namespace `home`.
+fn manifest_for_rig(manual: &mut ManualWalkthrough, home: &str, instances: usize) -> Result<Value> {
+    let mut spec = manual.yaml("partner: west")?["spec"].take();
+    for repository in spec["backup"]["repositories"].as_array_mut().context("the page has no repositories")? {
+        let mut s3 = store::s3()["s3"].take();
+        s3["endpoint"] = json!(format!("s3.{home}.svc:7070"));
+        s3["prefix"] = repository["s3"]["bucket"].take();
+        repository["s3"] = s3;
+    }
+    Ok(json!({"spec": {"instances": instances, "site": spec["site"], "backup": spec["backup"]}}))
+}
+
 /// Follows the page up to its first switchover. `more` is merged into the spec of west.
 async fn set_up(
     world: &E2eWorld,
@@ -28,17 +40,19 @@ async fn set_up(
     instances: usize,
     more: &Value,
 ) -> Result<[Cluster; 2]> {
-    let (home, away) = (world.namespace("east").await?, world.namespace("west").await?);
+    let home = world.namespace("east").await?;
+    let away = world.namespace("west").await?;
     let mut credentials: Value = store::CREDENTIALS.into_iter().collect();
     credentials["ca.crt"] = store::start(world, &home).await?.into();
     set_secret(world, &away, "s3", &credentials).await?;
-    let mut manifest = json!({"spec": {"instances": instances, "backup": store::backup()}});
-    manifest["spec"]["backup"]["repositories"][0]["s3"]["endpoint"] = json!(format!("s3.{home}.svc:7070"));
-    let east = Cluster::minimal(world, &home, &manifest).await?;
+    let mut manifest = manifest_for_rig(manual, &home, instances)?;
+    // The reader's cluster has one repository, with a generated key.
+    let main = json!({"name": "main", "s3": manifest["spec"]["backup"]["repositories"][0]["s3"]});
+    let before = json!({"spec": {"instances": instances, "backup": {"repositories": [main]}}});
+    let east = Cluster::minimal(world, &home, &before).await?;
     east.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
     sql(world, &east, "CREATE TABLE notes AS SELECT 'before' AS note").await?;
 
-    merge(&mut manifest, &manual.yaml("partner: west")?);
     east.patch(world, &manifest).await?;
     manual.run(&home, "umask").await?;
     manual.run(&away, "create secret").await?;
@@ -47,7 +61,9 @@ async fn set_up(
     merge(&mut manifest["spec"], more);
     let west = Cluster::minimal(world, &away, &manifest).await?;
     let status = manual.run(&away, "condition=StandbySiteCurrent").await?;
-    ensure!(status.contains(r#""role":"Standby""#), "{status}");
+    for words in ["west, the standby site", "east, last report", "Site lag"] {
+        ensure!(status.contains(words), "the status lacks `{words}`: {status}");
+    }
     expect_condition(world, &west, types::DEGRADED, "False", "").await?;
     west.wait_until_cleared(world, types::RECONCILING).await?;
     Ok([east, west])
@@ -118,7 +134,10 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
 
 pub(crate) async fn upgrade_one(world: &E2eWorld) -> Result<()> {
     let mut manual = ManualWalkthrough::new(world, &[PAGE]).await?;
-    let more = json!({"proxy": {"replicas": 1}, "pools": [{"name": "shadow", "role": "delayed", "delay": "1m", "instances": 1}]});
+    let more = json!({
+        "proxy": {"replicas": 1},
+        "pools": [{"name": "shadow", "role": "delayed", "delay": "1m", "instances": 1}],
+    });
     let [east, west] = &Box::pin(set_up(world, &mut manual, 1, &more)).await?;
     manual.run(&east.namespace, "site switchover").await?;
     ensure!(
