@@ -188,9 +188,9 @@ impl TestSite {
 
     /// Like [`Self::request`]. A second call changes the flags of a promotion that is under way.
     pub(super) fn request_promotion(&self, flags: PromoteFlags) -> Epoch {
-        // A null removes the flag of an earlier request.
-        let skip_wait = flags.skip_wait.then_some(true);
-        self.request(json!({"kind": "promote", "stopPartner": flags.stop_partner, "skipWait": skip_wait}))
+        self.request(
+            json!({"kind": "promote", "stopPartner": flags.stop_partner, "skipWait": flags.skip_wait}),
+        )
     }
 
     /// Waits until the request for `epoch` is carried out or refused. Both end that epoch.
