@@ -30,10 +30,15 @@ pub(super) fn copy_end(context: &Context, facts: &SiteFacts) -> Option<CopyEnd> 
     let promise = context.promise.get();
     let tenure = promise.tenure().filter(|_| promise.has_whole_copy())?.clone();
     let size = *context.server.known_segment_size.get()?;
+    let measured = context.server.facts.get().end;
+    if let Some(end) = measured.filter(|_| promise.damaged_wal_end.is_some()) {
+        // What was fed beyond a damaged record on this volume cannot be replayed.
+        return Some(CopyEnd { tenure, end, size });
+    }
     if let Some(fed) = facts.fed.as_ref().filter(|it| it.tenure == tenure) {
         return Some(CopyEnd { tenure, end: fed.end, size });
     }
-    let mut end = context.server.facts.get().end?;
+    let mut end = measured?;
     if promise.last_record.is_some_and(|it| promise.sealed_below > it.epoch) {
         // This agent has restarted since the seal. The copy was fed whole segments before that.
         end = Position { lsn: Lsn(end.lsn.0.next_multiple_of(size.bytes())), ..end };

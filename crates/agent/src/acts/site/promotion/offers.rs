@@ -82,3 +82,6 @@ impl Comparison<'_> {
         self.surveys.stores.iter().any(|(name, it)| self.holds_more(it) && !is_exhausted(name, it))
     }
 }
+
+#[cfg(test)]
+mod tests;
