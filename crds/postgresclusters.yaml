@@ -5097,12 +5097,27 @@ spec:
                     description: The message of the condition `SiteConflict`.
                     maxLength: 2048
                     type: string
+                  directory:
+                    description: The directory in the repositories that the active site writes to.
+                    maxLength: 63
+                    type: string
+                  earlierDirectories:
+                    description: |-
+                      The directories in the repositories that hold backups from before the last takeovers, the newest first.
+                      No retention removes them.
+                    items:
+                      maxLength: 63
+                      type: string
+                    maxItems: 32
+                    type: array
                   lagBytes:
                     description: The bytes of WAL between the last reports of both sites. Absent if one of them is over a minute old.
                     format: int64
                     type: integer
                   lastReplayedCommit:
-                    description: The time of the last commit that the standby site has replayed.
+                    description: |-
+                      The time of the last commit that the standby site has replayed. If it has replayed none since its start,
+                      the time of its last checkpoint, up to which it has all commits.
                     format: date-time
                     type: string
                   message:
@@ -5113,6 +5128,47 @@ spec:
                     description: When the partner last wrote its status into a repository.
                     format: date-time
                     type: string
+                  promotion:
+                    description: The progress of `site promote`, and afterwards its result.
+                    properties:
+                      archivedUntil:
+                        description: When the last WAL was archived that a repository held at the request.
+                        format: date-time
+                        type: string
+                      bytesLeft:
+                        description: The bytes that this step has yet to restore or replay.
+                        format: int64
+                        type: integer
+                      epoch:
+                        description: The epoch that the request names.
+                        format: int64
+                        type: integer
+                      message:
+                        description: What the members are doing, or why the promotion fell short.
+                        maxLength: 2048
+                        type: string
+                      reached:
+                        description: The time that the data of this site has reached.
+                        format: date-time
+                        type: string
+                      step:
+                        description: '`Searching`, `Restoring` or `Replaying`, and at the end `Complete` or `FellShort`.'
+                        maxLength: 64
+                        type: string
+                    required:
+                    - epoch
+                    - message
+                    - step
+                    type: object
+                  repositoriesWithoutNotice:
+                    description: |-
+                      At the active site, the repositories that are not known to hold the notice that it is active. The partner
+                      stops only when it reads that notice. Absent if that is not reported, and empty if all hold it.
+                    items:
+                      maxLength: 63
+                      type: string
+                    maxItems: 16
+                    type: array
                   role:
                     description: Whether this site may accept writes.
                     enum:
@@ -5120,10 +5176,43 @@ spec:
                     - Active
                     - Standby
                     type: string
+                  roleSalts:
+                    additionalProperties:
+                      type: string
+                    description: |-
+                      At the standby site, the salt of each PostgresRole's password, by the role's name. The operator needs it
+                      to compare the passwords. It is no secret: PostgreSQL sends it to every client that begins a login.
+                    type: object
                   state:
                     description: The reason of the condition `StandbySiteCurrent`.
                     maxLength: 64
                     type: string
+                  unreadRepositories:
+                    description: The repositories in which this site cannot read what its partner reports.
+                    items:
+                      maxLength: 63
+                      type: string
+                    maxItems: 16
+                    type: array
+                  warnings:
+                    description: What should be corrected before a takeover. A warning refuses nothing.
+                    items:
+                      description: Something that would surprise the users of two sites.
+                      properties:
+                        message:
+                          description: What would happen, and how to prevent it.
+                          maxLength: 2048
+                          type: string
+                        reason:
+                          description: '`PasswordsDiffer`, `LowerLimits`, `ShortWalRetention` or `LateReports`.'
+                          maxLength: 64
+                          type: string
+                      required:
+                      - message
+                      - reason
+                      type: object
+                    maxItems: 16
+                    type: array
                 required:
                 - clusterUid
                 - message

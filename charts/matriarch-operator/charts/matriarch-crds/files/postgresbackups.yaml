@@ -176,7 +176,9 @@ spec:
                 - type
                 type: object
               clusterUid:
-                description: The directory in the repository that holds a requested backup. A major upgrade begins another one.
+                description: |-
+                  The directory in the repository that holds a requested backup. A major upgrade begins another one, and
+                  so does a site's takeover. With `spec.site`, scheduled backups have this field too.
                 maxLength: 63
                 type: string
               conditions:
