@@ -33,10 +33,9 @@ pub(super) async fn make_no_second_database(sites: &Sites) -> Result<()> {
     west.wait_for_status("message", "a site named east reports there").await?;
     west.change_settings(&json!({"site": {"partner": "east"}}));
     sites.wait_until_current().await?;
-    west.wait_for_record("the differing password", |_| {
-        west.status()["members"][0]["passwordsDiffer"].to_string().contains("pg-app")
-    })
-    .await?;
+    for site in sites.both() {
+        site.wait_for_status("warnings", "pg-app").await?;
+    }
     ensure!(east.record().unwrap().epoch == epoch, "east was interrupted");
     sites.verify_rows().await
 }
