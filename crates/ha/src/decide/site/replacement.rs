@@ -7,6 +7,7 @@ use super::{amend, has_passed};
 use crate::decide::context::DecisionContext;
 use crate::decide::upstream::RETRY_INTERVAL;
 use crate::site::{CatchUpStep, CopyState, FormerTenure, Rescued, SiteRecord, SiteStep};
+use crate::volume::Fault;
 use crate::{Announcement, Awaited, Condition, MemberId, Position, Rule, Standby};
 
 /// An obstacle may last for days, and each attempt lists the archive.
@@ -54,8 +55,8 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
         said.site.tenure.as_ref() == Some(&former.tenure)
             && !said.volume.unusable
             && will_rescue(said)
-            && match &said.report {
-                Some(report) => rank(&said.member, report.position) > rank(ctx.me(), end),
+            && match readable_end(said) {
+                Some(theirs) => rank(&said.member, theirs) > rank(ctx.me(), end),
                 None => !is_leader,
             }
     };
@@ -67,6 +68,14 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
     if !misses_leader && !ctx.active_peers().any(may_be_longer) {
         ctx.order_paced(RESCUE_INTERVAL, SiteStep::Rescue(end).into());
     }
+}
+
+/// How far a peer could archive its WAL. Its report also counts what lies behind a damaged record, and by
+/// that position two members would each leave the rescue to the other.
+fn readable_end(said: &Announcement) -> Option<Position> {
+    let reported = said.report.as_ref()?.position;
+    let readable = said.timeline.zip(said.flushed).map(|(timeline, lsn)| Position { timeline, lsn });
+    Some(readable.filter(|_| said.volume.fault == Some(Fault::WalDamaged)).unwrap_or(reported))
 }
 
 /// Whether this member may be restored now. One copy stays whole, in case the active site is lost meanwhile.

@@ -14,7 +14,7 @@ use crate::site::{
 };
 use crate::{
     Announcement, Awaited, Condition, Epoch, HistoryEntry, Instant, MemberName, Phase, Position, Purpose,
-    Record, Rule, ServerAction, Standby, Timeline,
+    Reason, Record, Rule, ServerAction, Standby, Timeline,
 };
 
 const WAIT_FOR_SEALS: Duration = Duration::from_secs(3);
@@ -32,6 +32,14 @@ pub(super) fn stands(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: 
     let has_all = offer.is_some_and(|offer| has_all_wal(ctx, facts, standby, offer));
     let sealed_at = ctx.memory.sealed_since.map(|(_, at)| at);
     ctx.out.site.unblocks_replay = can_lead && offer.is_some();
+    if promotion.is_some()
+        && ctx.is_electable()
+        && let Some(fault) = ctx.view.volume.fault
+    {
+        // The volume may recover, so its copy stays. A new epoch would void the request for the peers too.
+        ctx.because(Reason::VolumeFaulty { fault });
+        return true;
+    }
     if !can_lead || (!has_all && promotion.is_none()) {
         if sealed_at.is_some() {
             // Only a new epoch lets the feed go on.
