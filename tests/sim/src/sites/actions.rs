@@ -1,7 +1,7 @@
 //! Carries out what the members decide.
 
 use anyhow::{Result, bail};
-use ha::site::{Feed, Rescued, SiteStep};
+use ha::site::{Feed, SiteStep};
 use ha::{
     Action, Bootstrap, FenceToken, Gate, Names, Postgres, Purpose, Route, RouteAction, ServerAction,
     StopMode, Swap, Timeline, Upstream, Version,
@@ -19,6 +19,10 @@ impl Pair {
                 self.sites[s].members[m].view.route = Route::Here { epoch }
             }
             Action::Route(RouteAction::Retract) => self.sites[s].members[m].view.route = Route::Elsewhere,
+            // Only a kill needs no write to the volume.
+            Action::Server(action)
+                if !self.sites[s].members[m].volume.works(self.now)
+                    && !matches!(action, ServerAction::Stop { mode: StopMode::Immediate }) => {}
             Action::Server(action) => {
                 self.trace(s, m, format_args!("{}", action.kind().name()));
                 self.act_on_server(s, m, action)?;
@@ -33,8 +37,10 @@ impl Pair {
         if site.members[m].without_api_until > self.now || swap.expect != site.version {
             return Ok(());
         }
-        self.judge.observe_swap(&site.record, &swap.record, &site.members[m].log)?;
-        (site.record, site.version) = (*swap.record.clone(), Version(self.dice.number().to_string()));
+        self.judge.observe_swap(&self.sites, &self.stores, s, m, &swap.record, self.now)?;
+        let site = &mut self.sites[s];
+        site.record = *swap.record.clone();
+        site.version = Version(self.dice.number().to_string());
         let purpose = swap.purpose;
         // Otherwise the response is lost.
         if self.dice.permille(950) {
@@ -62,28 +68,33 @@ impl Pair {
             self.break_something(s, m);
         } else if purpose == Purpose::Force && !self.is_calm() && self.dice.permille(300) {
             // Its standbys may still lack the fork.
-            self.inject(Fault::MemberDown, s, m, 40_000);
+            let until = ha::Instant(self.now.0 + self.dice.millis(300, 40_000));
+            self.inject(Fault::MemberDown, s, m, until);
         }
         Ok(())
     }
 
     fn act_on_server(&mut self, s: usize, m: usize, action: ServerAction) -> Result<()> {
-        let (member, id) = (&mut self.sites[s].members[m], self.dice.number());
+        let member = &mut self.sites[s].members[m];
+        let id = self.dice.number();
         let promise = &mut member.view.promise;
         match (action, &mut member.view.postgres) {
             (ServerAction::Initialise, _) => {
-                (promise.bootstrap, promise.system_identifier, member.log) =
-                    (Bootstrap::Unrecorded, Some(id), SiteLog::default());
+                promise.bootstrap = Bootstrap::Unrecorded;
+                promise.system_identifier = Some(id);
+                member.log = SiteLog::default();
                 member.log.write(id, Timeline(1));
                 member.set_stopped(false, true);
             }
             (ServerAction::WipeUnrecorded, server) => {
-                (promise.bootstrap, promise.system_identifier, *server) =
-                    (Bootstrap::Empty, None, Postgres::Absent);
+                promise.bootstrap = Bootstrap::Empty;
+                promise.system_identifier = None;
+                *server = Postgres::Absent;
             }
             (
                 ServerAction::Clone { from }
                 | ServerAction::Reclone { from, .. }
+                | ServerAction::ReplaceDamaged { from }
                 | ServerAction::Rewind { from },
                 _,
             ) => self.copy_leader(s, m, &from),
@@ -95,8 +106,10 @@ impl Pair {
                 self.become_primary(s, m, &fence, names);
             }
             (ServerAction::Follow { upstream }, Postgres::Standby(standby)) => {
-                (promise.last_epoch, promise.wrote) = (upstream.epoch, None);
-                (standby.upstream, standby.end) = (Some(upstream), None);
+                promise.last_epoch = upstream.epoch;
+                promise.wrote = None;
+                standby.upstream = Some(upstream);
+                standby.end = None;
             }
             (ServerAction::Stop { mode: StopMode::Fast }, Postgres::Primary(primary)) => {
                 member.log.write(id, primary.timeline);
@@ -127,9 +140,11 @@ impl Pair {
         let SimulatedSite { members, record, .. } = &mut self.sites[s];
         if record.epoch == fence.epoch() && members[m].without_api_until <= self.now {
             let view = &mut members[m].view;
-            (view.promise.bootstrap, view.promise.last_epoch, view.promise.wrote) =
-                (Bootstrap::Member, record.epoch, Some(record.timeline));
+            view.promise.bootstrap = Bootstrap::Member;
+            view.promise.last_epoch = record.epoch;
+            view.promise.wrote = Some(record.timeline);
             view.promise.keep(record, &view.member, view.boot);
+            view.promise.damaged_wal_end = None;
             members[m].run_as_primary(fence.timeline(), names, self.dice.number());
         }
     }
@@ -145,8 +160,8 @@ impl Pair {
         members[m].log = members[source].log.clone();
         members[m].set_stopped(true, true);
         let view = &mut members[m].view;
-        (view.promise.bootstrap, view.promise.system_identifier) =
-            (Bootstrap::Member, record.system_identifier);
+        view.promise.bootstrap = Bootstrap::Member;
+        view.promise.system_identifier = record.system_identifier;
         view.promise.keep(record, &view.member, view.boot);
         view.promise.forget_copy();
         view.promise.site.copy = record.start_notice().cloned().map(Box::new);
@@ -163,34 +178,10 @@ impl Pair {
                 member.view.promise.join(*start);
                 member.site().feed = Feed::Idle;
             }
-            SiteStep::Restore(start) => {
-                let Some(log) =
-                    self.archived(s, &start).filter(|_| self.sites[s].record.start_notice() == Some(&start))
-                else {
-                    return Ok(());
-                };
-                self.judge.observe_restore(&self.sites, &self.stores, s, m)?;
-                let member = &mut self.sites[s].members[m];
-                member.log = log.up_to(ha::Lsn(self.dice.between(1, log.end().lsn.0)));
-                (member.view.promise.bootstrap, member.view.promise.system_identifier) =
-                    (Bootstrap::Member, Some(start.system_identifier));
-                member.view.promise.join(*start);
-                member.set_stopped(true, false);
-            }
-            SiteStep::InstallStaged => bail!("no copy is staged"),
-            SiteStep::ArchiveLastWal(end) => {
-                if self.archive(s, m, ha::Lsn(end.lsn.0 - 1)) == self.stores.len() {
-                    self.sites[s].members[m].site().last_wal = Some((end, String::new()));
-                }
-            }
-            SiteStep::Rescue(end) => {
-                if let Some(tenure) =
-                    member.view.promise.tenure().cloned().filter(|_| self.archive(s, m, end.lsn) > 0)
-                {
-                    self.sites[s].members[m].site().rescued =
-                        Some(Rescued { tenure, end, repository: String::new() });
-                }
-            }
+            SiteStep::Restore(start) => self.restore_in_place(s, m, &start)?,
+            SiteStep::InstallStaged => self.install_staged(s, m)?,
+            SiteStep::ArchiveLastWal(end) => self.archive_last_wal(s, m, end),
+            SiteStep::Rescue(end) => self.rescue(s, m, end),
         }
         Ok(())
     }

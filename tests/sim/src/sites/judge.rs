@@ -1,23 +1,31 @@
-//! Checks D1, D2 and S6 from what clients were told and what the logs hold.
+//! Checks D1 to D4 and S6 from what clients were told, and from what the logs and the stores hold.
+
+mod promotion;
 
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use ha::site::Tenure;
+use ha::site::{CopyState, Tenure};
 use ha::{DurabilityMode, Instant, Record};
 
 use super::log::{Mark, SiteLog};
 use super::member::SiteMember;
 use super::stores::SharedStore;
 use super::world::SimulatedSite;
+use promotion::PendingPromotion;
+
+/// How often each kind of event has happened, by its name in the plural.
+pub(super) type Counts = BTreeMap<&'static str, usize>;
 
 #[derive(Default)]
 pub(super) struct Judge {
     origin: Option<String>,
     tenures: BTreeMap<Tenure, TenureFacts>,
-    rescues: usize,
+    pub(super) counts: Counts,
+    /// The promotion that each site is asked for.
+    pub(super) promotions: [Option<PendingPromotion>; 2],
     /// A record that was written after the last fault.
-    awaited: Option<Mark>,
+    pub(super) awaited: Option<Mark>,
 }
 
 #[derive(Default)]
@@ -25,7 +33,7 @@ struct TenureFacts {
     /// The highest tenure that its site knew before, and whether it began with a promotion.
     began: Option<(Tenure, bool)>,
     last_commit: Option<Mark>,
-    /// The asynchronous mode or a member's forced promotion may lose its commits.
+    /// The asynchronous mode, a member's forced promotion or a volume that has lost WAL may lose its commits.
     may_lose: bool,
     /// The leader's log at the switchover.
     last_log: Option<SiteLog>,
@@ -34,14 +42,8 @@ struct TenureFacts {
 }
 
 impl Judge {
-    pub(super) fn counts(&self) -> [usize; 3] {
-        let count = |forced| {
-            self.tenures
-                .values()
-                .filter(|it| it.began.as_ref().is_some_and(|(_, how)| *how == forced))
-                .count()
-        };
-        [count(false), count(true), self.rescues]
+    pub(super) fn count(&mut self, what: &'static str) {
+        *self.counts.entry(what).or_default() += 1;
     }
 
     pub(super) fn last_log(&self, tenure: &Tenure) -> Option<&SiteLog> {
@@ -73,11 +75,64 @@ impl Judge {
         Ok(())
     }
 
-    pub(super) fn observe_swap(&mut self, before: &Record, after: &Record, log: &SiteLog) -> Result<()> {
+    /// Call this before member `m` of site `s` replaces its site's record by `after`.
+    pub(super) fn observe_swap(
+        &mut self,
+        sites: &[SimulatedSite],
+        stores: &[SharedStore],
+        s: usize,
+        m: usize,
+        after: &Record,
+        now: Instant,
+    ) -> Result<()> {
+        let site = &sites[s];
+        let Some((old, new)) = site.record.site.as_ref().zip(after.site.as_ref()) else { return Ok(()) };
+        if new.progress.rescued().is_some() && old.progress != new.progress {
+            self.count("rescues");
+        }
+        if new.has_left && !old.has_left && !site.members[m].lacks_site {
+            self.count("departures");
+            let is_replaced = site.members[m].notices_at_removal.iter().any(|it| it.outranks(&old.notices));
+            ensure!(!is_replaced, "D2: a site leaves its group, although its stores name a successor");
+        }
+        let only_raises_epoch = after.epoch > site.record.epoch && old == new;
+        ensure!(
+            !(only_raises_epoch && site.members[m].knows_of_promotion()),
+            "a promotion is dropped without an answer"
+        );
+        if let Some(answer) = new.answer.filter(|it| it.request.epoch == site.record.epoch)
+            && (answer.refusal.is_some() || after.data_loss != site.record.data_loss)
+            && let Some(promotion) = self.promotions[s].take()
+        {
+            promotion.check_partner(&answer, now)?;
+            if answer.refusal.is_none() {
+                promotion.check_reach(site, m, stores, &answer)?;
+            }
+            if answer.has_unread_store {
+                self.count("refusals for an unread store");
+            }
+            if answer.promotion.is_some_and(|it| it.shortfall.is_some()) {
+                self.count("promotions that fell short");
+            }
+        }
+        self.observe_tenure(&site.record, after, &site.members[m].log)
+    }
+
+    /// The simulator of a single cluster judges what a faulty volume may lose within one tenure.
+    pub(super) fn observe_lost_wal(&mut self, s: usize, member: &SiteMember) {
+        self.count("volumes that lost WAL");
+        self.promotions[s].iter_mut().for_each(|it| it.has_lost_wal = true);
+        let promise = &member.view.promise;
+        if let Some(own) = promise.tenure().filter(|it| it.cluster_uid == promise.cluster_uid) {
+            self.tenures.entry(own.clone()).or_default().may_lose = true;
+        }
+    }
+
+    fn observe_tenure(&mut self, before: &Record, after: &Record, log: &SiteLog) -> Result<()> {
         let Some((old, new)) = before.site.as_ref().zip(after.site.as_ref()) else { return Ok(()) };
-        self.rescues += usize::from(new.progress.rescued().is_some() && old.progress != new.progress);
-        let (known, tenure, is_forced) =
-            (&old.notices.start.tenure, &new.notices.start.tenure, before.data_loss != after.data_loss);
+        let known = &old.notices.start.tenure;
+        let tenure = &new.notices.start.tenure;
+        let is_forced = before.data_loss != after.data_loss;
         let facts = self.tenures.entry(known.clone()).or_default();
         facts.may_lose |= is_forced && !before.is_standby_site();
         if known == tenure && after.is_standby_site() && !before.is_standby_site() {
@@ -96,6 +151,7 @@ impl Judge {
                 rival.is_none_or(|(rival, _)| (tenure > rival) == is_forced),
                 "D2: a late switchover undoes a promotion"
             );
+            self.count(if is_forced { "promotions" } else { "switchovers" });
             self.tenures.insert(
                 tenure.clone(),
                 TenureFacts { began: Some((known.clone(), is_forced)), ..TenureFacts::default() },
@@ -120,15 +176,25 @@ impl Judge {
         else {
             return Ok(());
         };
-        let mut others = stores
-            .iter()
-            .flat_map(|it| it.archives.values())
-            .chain(sites[1 - s].members.iter().map(|it| &it.log));
+        let is_archived = stores.iter().flat_map(|it| it.directories.values()).any(|it| it.holds(last));
         ensure!(
-            others.any(|log| log.has(last)),
+            is_archived || sites[1 - s].members.iter().any(|it| it.log.has(last)),
             "D2, S6: a copy is replaced although its commits cannot be restored"
         );
         Ok(())
+    }
+
+    pub(super) fn observe_requests(&mut self, sites: &[SimulatedSite], stores: &[SharedStore], now: Instant) {
+        for (s, site) in sites.iter().enumerate() {
+            let pending = &mut self.promotions[s];
+            pending.take_if(|it| it.epoch != site.record.epoch);
+            let is_asked = site.manifest.request.is_some_and(|it| it.epoch == site.record.epoch);
+            if pending.is_some() || (is_asked && site.record.is_standby_site()) {
+                pending
+                    .get_or_insert_with(|| PendingPromotion::new(site, stores))
+                    .observe(site, stores, s, now);
+            }
+        }
     }
 
     pub(super) fn observe_outages(&mut self, sites: &[SimulatedSite], stores: &[SharedStore], now: Instant) {
@@ -137,21 +203,34 @@ impl Judge {
             let Some(facts) = self.tenures.get_mut(&own.start.tenure) else { continue };
             facts.must_know_its_end |= site.members.iter().all(|it| it.down_until > now)
                 && stores.iter().flat_map(|it| &it.notices).any(|it| it.outranks(own));
-            facts.must_know_its_end &= stores.iter().all(|it| it.away_until[s] <= now);
+            facts.must_know_its_end &=
+                stores.iter().all(|it| it.links[s].is_up()) && !site.members.iter().any(|it| it.lacks_site);
         }
     }
 
-    /// Two sites that have both created a database need a user.
+    /// Whether all members have a commit that the only primary made after the last fault.
     pub(super) fn has_converged(&mut self, sites: &[SimulatedSite; 2]) -> bool {
-        if let [Some(one), Some(other)] = sites.each_ref().map(|it| it.record.start_notice())
-            && one.origin != other.origin
-        {
-            return true;
-        }
         let members = || sites.iter().flat_map(|site| &site.members);
         let serving: Vec<_> = members().filter(|it| it.serves()).collect();
         let [primary] = serving[..] else { return false };
         self.awaited = self.awaited.filter(|it| primary.log.has(*it)).or(primary.commit);
         self.awaited.is_some_and(|awaited| members().all(|it| it.log.has(awaited)))
     }
+}
+
+/// Names a state that the sites keep on purpose until a user makes one of them anew.
+pub(super) fn find_dead_end(sites: &[SimulatedSite; 2], stores: &[SharedStore]) -> Option<&'static str> {
+    if let [Some(one), Some(other)] = sites.each_ref().map(|it| it.record.start_notice())
+        && one.origin != other.origin
+    {
+        return Some("worlds that end with two databases");
+    }
+    let lacks_backup = |member: &SiteMember| {
+        let mut own = stores.iter().filter_map(|it| it.directories.get(member.view.promise.tenure()?));
+        !own.any(|it| it.has_backup_for(&member.log))
+    };
+    let members = sites.iter().flat_map(|site| &site.members);
+    let longest =
+        members.filter(|it| it.orders.state == Some(CopyState::AwaitsRescue)).max_by_key(|it| it.log.end());
+    longest.is_some_and(lacks_backup).then_some("worlds that end without a backup for a rescue")
 }

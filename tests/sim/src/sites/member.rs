@@ -1,4 +1,4 @@
-//! One member. Its view is its whole state, apart from the log.
+//! One member. Its view holds the state of its server and of its promise.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,10 @@ use ha::{
     RecordView, Role, Route, Rules, Settings, Standby, Stopped, Timeline, UpgradeView, View, VolumeView,
 };
 
+use super::agent::Tasks;
 use super::log::{Mark, SiteLog};
+use super::stores::Point;
+use super::volume::Volume;
 
 pub(super) struct SiteMember {
     pub(super) view: View,
@@ -17,8 +20,12 @@ pub(super) struct SiteMember {
     pub(super) log: SiteLog,
     /// The last commit of this primary, until it is acknowledged.
     pub(super) commit: Option<Mark>,
-    /// By the index of the store.
-    pub(super) listings: BTreeMap<usize, (Instant, Vec<Notices>)>,
+    pub(super) tasks: Tasks,
+    pub(super) volume: Volume,
+    /// Its settings have no `site`, so its decisions do not see that part of the view.
+    pub(super) lacks_site: bool,
+    /// What the remaining stores held when it learnt that `spec.site` is removed. Only the checks read this.
+    pub(super) notices_at_removal: Vec<Notices>,
     pub(super) down_until: Instant,
     pub(super) cut_until: Instant,
     pub(super) without_api_until: Instant,
@@ -58,17 +65,19 @@ impl SiteMember {
             volume: VolumeView::default(),
             site: Some(Box::new(site)),
         };
-        let (orders, log, listings, never) = Default::default();
         Self {
             view,
             memory: Memory::with_rules(rules),
-            orders,
-            log,
+            orders: SiteOrders::default(),
+            log: SiteLog::default(),
             commit: None,
-            listings,
-            down_until: never,
-            cut_until: never,
-            without_api_until: never,
+            tasks: Tasks::default(),
+            volume: Volume::default(),
+            lacks_site: false,
+            notices_at_removal: Vec::new(),
+            down_until: Instant(0),
+            cut_until: Instant(0),
+            without_api_until: Instant(0),
         }
     }
 
@@ -77,18 +86,62 @@ impl SiteMember {
     }
 
     pub(super) fn restart_agent(&mut self, rules: Rules) {
-        let SiteView { name, major, creates_data, is_supported, .. } = std::mem::take(self.site());
-        *self.site() = SiteView { name, major, creates_data, is_supported, ..SiteView::default() };
+        let SiteView { name, major, creates_data, is_supported, request, skips_wait, departure, .. } =
+            std::mem::take(self.site());
+        *self.site() = SiteView {
+            name,
+            major,
+            creates_data,
+            is_supported,
+            request,
+            skips_wait,
+            departure,
+            ..SiteView::default()
+        };
         self.memory = Memory::with_rules(rules).resumed(self.memory.lease_from());
-        (self.view.record, self.view.swapping) = (RecordView::Unknown { why: String::new() }, false);
-        (self.listings, self.view.peers, self.orders) = Default::default();
+        self.view.record = RecordView::Unknown { why: String::new() };
+        self.view.swapping = false;
+        self.view.peers.clear();
+        self.orders = SiteOrders::default();
+        self.tasks = Tasks::default();
+        self.volume.probes = None;
+        self.break_off_restore();
     }
 
     pub(super) fn crash(&mut self, until: Instant, rules: Rules) {
         self.stop(false);
         self.memory = Memory::default();
         self.restart_agent(rules);
-        (self.view.boot, self.down_until) = (Boot(self.view.boot.0.wrapping_add(1)), until);
+        self.view.boot = Boot(self.view.boot.0.wrapping_add(1));
+        self.down_until = self.down_until.max(until);
+    }
+
+    /// A restore over the copy leaves no data directory if it does not end.
+    pub(super) fn break_off_restore(&mut self) {
+        if matches!(self.view.postgres, Postgres::Busy { .. }) {
+            self.view.postgres = Postgres::Absent;
+        }
+    }
+
+    /// Where the copy ends, if it is whole.
+    pub(super) fn copy(&self) -> Option<Point> {
+        let tenure = self.view.promise.tenure().filter(|_| self.view.promise.has_whole_copy())?;
+        Some(Point { tenure: tenure.clone(), end: self.log.end() })
+    }
+
+    pub(super) fn knows_of_promotion(&self) -> bool {
+        let request = self.view.site.as_ref().and_then(|it| it.request);
+        request
+            .zip(self.view.newest_record())
+            .is_some_and(|(it, record)| it.epoch == record.epoch && record.is_standby_site())
+    }
+
+    /// Whether no fault keeps this member from taking over.
+    pub(super) fn is_sound(&self, now: Instant) -> bool {
+        self.down_until.max(self.cut_until).max(self.without_api_until) <= now
+            && self.volume.works(now)
+            && self.view.volume.fault.is_none()
+            && self.view.promise.damaged_wal_end.is_none()
     }
 
     pub(super) fn stop(&mut self, clean: bool) {
@@ -107,13 +160,14 @@ impl SiteMember {
             clean,
             end: (clean && !was_standby).then_some(end),
         });
-        (self.site().feed, self.commit) = (Feed::Idle, None);
+        self.site().feed = Feed::Idle;
+        self.commit = None;
     }
 
-    /// Also for a seal, after which the standby has no upstream and knows its end.
+    /// Starts the server. This also models a seal, after which the standby has no upstream and knows its end.
     pub(super) fn run_as_standby(&mut self) {
         let end = self.log.end();
-        self.site().forks = Some((end.timeline, self.log.forks()));
+        self.site().forks = Some((end.timeline, self.log.history().forks));
         self.view.postgres = Postgres::Standby(Standby {
             timeline: end.timeline,
             upstream: None,
@@ -148,8 +202,9 @@ impl SiteMember {
     /// Call this when a standby's log has grown.
     pub(super) fn replay(&mut self) {
         if let Postgres::Standby(standby) = &mut self.view.postgres {
-            (standby.timeline, standby.replayed, standby.end) =
-                (self.log.end().timeline, Some(self.log.end().lsn), None);
+            standby.timeline = self.log.end().timeline;
+            standby.replayed = Some(self.log.end().lsn);
+            standby.end = None;
         }
     }
 

@@ -1,154 +1,181 @@
-//! The object stores, and the agents' tasks that use them. Each task runs late by chance.
+//! What an object store holds, and how each site reaches it.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
-use anyhow::Result;
-use ha::site::{Feed, GroupView, Notices, Preparation, StartNotice, Tenure};
-use ha::{Instant, Lsn, Postgres};
+use ha::site::{Notices, StartNotice, Tenure};
+use ha::{Instant, Lsn, Position, Timeline};
 
-use super::log::SiteLog;
-use super::member::SiteMember;
-use super::world::Pair;
+use super::log::{Entry, Mark, SiteLog, TimelineHistory};
+use crate::dice::{Dice, SECOND};
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(super) struct SharedStore {
     pub(super) notices: Vec<Notices>,
-    /// The log of the newest timeline in each directory.
-    pub(super) archives: BTreeMap<Tenure, SiteLog>,
-    /// For each site.
-    pub(super) away_until: [Instant; 2],
+    pub(super) directories: BTreeMap<Tenure, Directory>,
+    /// The status file of each site.
+    pub(super) reports: [Report; 2],
+    /// The state of each site's link.
+    pub(super) links: [Link; 2],
+    /// When each link works again.
+    pub(super) heals_at: [Instant; 2],
 }
 
-impl Pair {
-    pub(super) fn use_stores(&mut self, s: usize, m: usize) -> Result<()> {
-        self.exchange_notices(s, m);
-        let member = &self.sites[s].members[m];
-        let orders = member.orders;
-        if member.serves() && self.dice.permille(150) {
-            self.archive(s, m, member.log.end().lsn);
-        }
-        if orders.looks_for_backup {
-            let start = self.sites[s].members[m].view.newest_record().and_then(ha::Record::start_notice);
-            self.sites[s].members[m].site().has_backup =
-                start.is_some_and(|start| self.archived(s, start).is_some());
-        }
-        // Safety must not depend on the partner's report, so this hardly looks at the partner.
-        let partner = &self.sites[1 - s].record;
-        if let Some(epoch) =
-            orders.prepares_switchover.filter(|_| partner.is_standby_site() && self.dice.permille(300))
-        {
-            self.sites[s].members[m].site().preparation =
-                Some((epoch, Preparation::Ready { partner: partner.cluster_uid.clone() }));
-        }
-        self.feed(s, m)
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Link {
+    #[default]
+    Works,
+    Silent,
+    Refuses,
+    /// The store answers every four seconds, with little data.
+    Slow,
+    /// The store answers, but gets this site's WAL only later.
+    Lags,
+    /// The store answers, and never gets the WAL that this site writes meanwhile.
+    DropsWal,
+}
+
+#[derive(Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Report {
+    pub(super) at: Instant,
+    pub(super) serves: bool,
+}
+
+/// The archive and the backups of one tenure.
+#[derive(Default, Clone)]
+pub(super) struct Directory {
+    histories: BTreeMap<Timeline, TimelineHistory>,
+    pub(super) segments: BTreeMap<Position, Segment>,
+    /// The oldest comes first. Each includes the WAL that makes it consistent.
+    pub(super) backups: Vec<Backup>,
+    /// The WAL up to here was dropped or has expired, so nobody archives it any more.
+    pub(super) given_up: Option<Position>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Segment {
+    pub(super) entry: Entry,
+    pub(super) is_damaged: bool,
+}
+
+#[derive(Clone)]
+pub(super) struct Backup {
+    pub(super) log: Rc<SiteLog>,
+    pub(super) is_damaged: bool,
+}
+
+/// A position in the WAL of a tenure. The later tenure counts as further.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Point {
+    pub(super) tenure: Tenure,
+    pub(super) end: Position,
+}
+
+impl Link {
+    pub(super) fn is_up(self) -> bool {
+        !matches!(self, Self::Silent | Self::Refuses)
     }
 
-    fn exchange_notices(&mut self, s: usize, m: usize) {
-        let is_first = (0..m).all(|other| !self.can_talk(s, m, other));
-        let (now, count, member) = (self.now, self.stores.len(), &mut self.sites[s].members[m]);
-        let polls = is_first
-            || member.view.promise.last_record.as_ref().is_none_or(|it| it.names(&member.view.member));
-        for (index, store) in self.stores.iter_mut().enumerate().filter(|(_, it)| it.away_until[s] <= now) {
-            let promise = &member.view.promise;
-            if let Some(site) = promise.last_record.as_ref().and_then(|it| it.site.as_ref())
-                && site.notices.start.tenure.cluster_uid == promise.cluster_uid
-                && self.dice.permille(300)
-                && !store.notices.contains(&site.notices)
-            {
-                store.notices.push(site.notices.clone());
-            }
-            let is_asked =
-                member.listings.get(&index).is_none_or(|(at, _)| Some(*at) < member.orders.list_after);
-            if (is_asked || polls) && self.dice.permille(if is_asked { 300 } else { 150 }) {
-                member.listings.insert(index, (now, store.notices.clone()));
-                member.site().group = summarise(member, count);
+    /// Whether a request is answered in this tick. The delay is bounded, so chance makes no store silent.
+    pub(super) fn answers(self, now: Instant, dice: &mut Dice) -> bool {
+        match self {
+            Self::Silent | Self::Refuses => false,
+            Self::Slow => now.0.is_multiple_of(4 * SECOND),
+            Self::Works | Self::Lags | Self::DropsWal => {
+                now.0.is_multiple_of(2 * SECOND) || dice.permille(250)
             }
         }
     }
 
-    /// Returns how many stores have taken the log up to `limit`.
-    pub(super) fn archive(&mut self, s: usize, m: usize, limit: Lsn) -> usize {
-        let member = &self.sites[s].members[m];
-        let (Some(tenure), log) = (member.view.promise.tenure(), member.log.up_to(limit)) else { return 0 };
-        let mut count = 0;
-        for store in self.stores.iter_mut().filter(|it| it.away_until[s] <= self.now) {
-            let archived = store.archives.entry(tenure.clone()).or_default();
-            if archived.end() < log.end() {
-                archived.clone_from(&log);
+    pub(super) fn takes_wal(self) -> bool {
+        matches!(self, Self::Works | Self::Slow)
+    }
+}
+
+impl Directory {
+    /// Archives the end of `log`, from the segment of the tenure's fork on.
+    pub(super) fn push(&mut self, log: &SiteLog, start: &StartNotice) {
+        for entry in log.entries().iter().rev() {
+            let at = entry.position;
+            if Some(at) < start.fork() || Some(at) <= self.given_up || self.segments.contains_key(&at) {
+                break;
             }
-            count += 1;
+            self.histories.entry(at.timeline).or_insert_with(|| log.up_to(at.lsn).history());
+            self.segments.insert(at, Segment { entry: *entry, is_damaged: false });
         }
-        count
     }
 
-    /// The longest log of this tenure that the site can read now.
-    pub(super) fn archived(&self, s: usize, start: &StartNotice) -> Option<SiteLog> {
-        let longest = |tenure| {
-            self.stores
-                .iter()
-                .filter(|it| it.away_until[s] <= self.now)
-                .filter_map(|it| it.archives.get(tenure))
-                .max_by_key(|log| log.end())
-        };
-        longest(&start.tenure).cloned().or_else(|| {
-            let last = start.ancestors.last()?;
-            Some(longest(&last.tenure).filter(|log| log.passes(last.fork))?.up_to(last.fork.lsn))
+    /// Keeps this many backups, and the WAL from the oldest of them on.
+    pub(super) fn expire(&mut self, kept: usize) {
+        self.backups.drain(..self.backups.len().saturating_sub(kept));
+        if let Some(oldest) = self.backups.first().map(|it| it.log.end()) {
+            self.segments = self.segments.split_off(&oldest);
+            self.given_up = self.given_up.max(Some(oldest));
+        }
+    }
+
+    /// Whether a backup lies on `log`, with no gap behind it that the archiver has given up.
+    pub(super) fn has_backup_for(&self, log: &SiteLog) -> bool {
+        self.backups.iter().any(|it| log.passes(it.log.end()) && Some(it.log.end()) >= self.given_up)
+    }
+
+    pub(super) fn holds(&self, commit: Mark) -> bool {
+        self.backups.iter().any(|it| it.log.has(commit))
+            || self.segments.values().any(|it| it.entry.mark() == commit)
+    }
+}
+
+impl SharedStore {
+    /// The directories of a tenure and of its ancestors, the newest first, each with its fork.
+    fn lineage<'a>(
+        &'a self,
+        start: &'a StartNotice,
+    ) -> impl Iterator<Item = (&'a Tenure, &'a Directory, Option<Position>)> {
+        let earlier = start.ancestors.iter().rev().map(|it| (&it.tenure, Some(it.fork)));
+        let all = [(&start.tenure, None)].into_iter().chain(earlier);
+        all.filter_map(|(tenure, fork)| Some((tenure, self.directories.get(tenure)?, fork)))
+    }
+
+    /// The newest history of the tenure, or else that of its fork.
+    pub(super) fn history<'a>(&'a self, start: &'a StartNotice) -> Option<&'a TimelineHistory> {
+        self.lineage(start).find_map(|(_, directory, fork)| match fork {
+            None => directory.histories.values().next_back(),
+            Some(fork) => directory
+                .histories
+                .get(&fork.timeline)
+                .filter(|it| Some(it.timeline) == start.fork().map(|last| last.timeline)),
         })
     }
 
-    fn feed(&mut self, s: usize, m: usize) -> Result<()> {
-        let member = &mut self.sites[s].members[m];
-        // This model does not survey the stores yet.
-        member.site().skips_wait = true;
-        let (Some(notices), Postgres::Standby(standby)) =
-            (member.view.promise.fed_tenure(), &member.view.postgres)
-        else {
-            member.site().feed = Feed::Idle;
-            return Ok(());
-        };
-        match (standby.end, member.site().feed) {
-            (Some(_), Feed::Idle) => {}
-            (_, Feed::Running { .. }) if self.dice.permille(300) => {}
-            _ => return Ok(()),
-        }
-        let (source, member) =
-            (self.archived(s, &notices.start).unwrap_or_default(), &mut self.sites[s].members[m]);
-        let before = member.log.end();
-        if !member.log.receive(&source, 1 + self.dice.index(40))? && before.timeline < source.end().timeline {
-            member.site().feed = Feed::Lost;
-            return Ok(());
-        }
-        if notices.end.is_some_and(|it| it.end.lsn.0 == member.log.end().lsn.0 + 1)
-            && let Some(whole) = self.judge.last_log(&notices.start.tenure)
-        {
-            member.log.receive(whole, 1)?;
-        }
-        let end = member.log.end();
-        if end != before {
-            member.replay();
-        }
-        member.site().feed = Feed::Running { end };
-        Ok(())
+    /// The segment of `history` at `lsn`. An ancestor's site may have written on after the fork.
+    pub(super) fn segment(
+        &self,
+        start: &StartNotice,
+        history: &TimelineHistory,
+        lsn: Lsn,
+    ) -> Option<Segment> {
+        self.directories.get(owner_at(start, lsn))?.segments.get(&history.position_at(lsn)).copied()
+    }
+
+    /// The furthest segment that a listing shows.
+    pub(super) fn extent(&self, start: &StartNotice) -> Option<Point> {
+        self.lineage(start).find_map(|(tenure, directory, fork)| {
+            let mut listed = directory.segments.keys();
+            let last = listed.rfind(|it| fork.is_none_or(|fork| it.timeline <= fork.timeline))?;
+            let lsn = fork.map_or(last.lsn, |fork| last.lsn.min(Lsn(fork.lsn.0 - 1)));
+            Some(Point { tenure: tenure.clone(), end: Position { lsn, ..*last } })
+        })
+    }
+
+    /// The backups of the tenure, and those of its ancestors from before their forks.
+    pub(super) fn backups<'a>(&'a self, start: &'a StartNotice) -> impl Iterator<Item = &'a Backup> {
+        self.lineage(start).flat_map(|(_, directory, fork)| {
+            directory.backups.iter().filter(move |it| fork.is_none_or(|fork| it.log.end() <= fork))
+        })
     }
 }
 
-fn summarise(member: &SiteMember, stores: usize) -> GroupView {
-    let (listings, is_complete) = (|| member.listings.values(), member.listings.len() == stores);
-    let all = || listings().flat_map(|(_, notices)| notices);
-    let own = member.view.newest_record().and_then(ha::Record::start_notice).map(|start| &start.origin);
-    let origin = own.or_else(|| {
-        all().next().map(|it| &it.start.origin).filter(|first| all().all(|it| it.start.origin == **first))
-    });
-    GroupView {
-        name: String::new(),
-        newest: all().filter(|it| Some(&it.start.origin) == origin).max_by_key(|it| it.rank()).cloned(),
-        all_listed_at: listings().map(|(at, _)| *at).min().filter(|_| is_complete),
-        all_read_at: listings().map(|(at, _)| *at).min().filter(|_| is_complete),
-        any_listed_at: listings().map(|(at, _)| *at).max(),
-        is_empty: is_complete && all().next().is_none(),
-        is_only_ours: is_complete
-            && listings().all(|(_, it)| !it.is_empty())
-            && all().all(|it| Some(&it.start.origin) == own),
-        partner_serves: false,
-    }
+/// The tenure whose directory has the segment at `lsn`.
+pub(super) fn owner_at(start: &StartNotice, lsn: Lsn) -> &Tenure {
+    start.ancestors.iter().find(|it| lsn < it.fork.lsn).map_or(&start.tenure, |it| &it.tenure)
 }
