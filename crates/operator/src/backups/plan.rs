@@ -126,7 +126,8 @@ fn status_from_earlier_directory(
         } else {
             format!(
                 "it was made before the active site changed, and stays until you delete the directory \
-                 {directory}; a restore to an earlier time finds it there"
+                 {directory}; restores find it there, unless a promotion has abandoned it: then set \
+                 bootstrap.restore.clusterUid to that directory"
             )
         };
         PostgresBackupStatus { message: Some(message), ..before.clone() }

@@ -4,7 +4,7 @@
 //! position ([`crate::apply`]), and the restore does not end before that position unless it finds its target.
 //! A stopped original has left its position in its status.
 
-use api::{PostgresCluster, RepositoryStatus, settings::Original};
+use api::{PostgresCluster, RepositoryStatus, Restore, RestoreTarget, settings::Original};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
@@ -12,6 +12,9 @@ use crate::dereference::ObservedCluster;
 
 /// Returns `None` unless the cluster is being restored from a cluster that still exists.
 pub fn describe(observed: &ObservedCluster) -> Option<Original> {
+    if let Some(site) = observed.objects.restore_source.as_deref().filter(|it| it.is_standby_site()) {
+        return describe_standby_site(site, observed.cluster.spec.bootstrap.restore.as_ref()?);
+    }
     let (original, needed) = find_in_any_state(observed)?;
     let status = original.status.as_ref()?;
     let stopped = original.spec.instances == 0 && status.instances == Some(0);
@@ -25,6 +28,22 @@ pub fn describe(observed: &ObservedCluster) -> Option<Original> {
     let shortfall = report.and_then(describe_shortfall).filter(|_| position.is_none());
     let problem = report.and_then(|report| report.problem.clone()).or(shortfall);
     Some(Original { name: original.name_any(), position, problem, stopped })
+}
+
+/// A standby site cannot tell how far its partner has written, and the chosen store may lag behind another.
+/// So it counts as silent, and the end of the archive stays unconfirmed. A target shows by itself whether it
+/// was reached.
+fn describe_standby_site(site: &PostgresCluster, restore: &Restore) -> Option<Original> {
+    let directory = &site.site_status()?.directory;
+    let is_present =
+        restore.cluster_uid.is_none() || directory.is_none() || restore.cluster_uid == *directory;
+    let has_target = restore.target.as_ref().is_some_and(|target| *target != RestoreTarget::default());
+    (is_present && !has_target).then(|| Original {
+        name: site.name_any(),
+        position: None,
+        problem: None,
+        stopped: false,
+    })
 }
 
 fn describe_shortfall(report: &RepositoryStatus) -> Option<String> {

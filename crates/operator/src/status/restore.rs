@@ -31,7 +31,8 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     };
     let unusable = (!unusable_databases.is_empty()).then(|| {
         format!(
-            "DROP DATABASE had begun by then, so these databases accept no connections: {}; drop them again, or restore to an earlier time to get them back",
+            "DROP DATABASE had begun by then, so these databases accept no connections: {}; drop them \
+             again, or restore to an earlier time to get them back",
             unusable_databases.join(", ")
         )
     });
@@ -46,19 +47,26 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     let ends = abandoned.as_ref().map_or_else(|| ends.clone(), |abandoned| format!("{ends}; {abandoned}"));
     if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
         let message = format!(
-            "the directory {uid} is restored, but a cluster of this name went on in {later}, and its writes are missing: {ends}; if {later} has a backup, restore that directory to get them, as in docs/go-back-in-time.md"
+            "the directory {uid} is restored, but a cluster of this name went on in {later}, and its writes \
+             are missing: {ends}; if {later} has a backup, restore that directory to get them, as in \
+             docs/go-back-in-time.md"
         );
         return Some(WantedCondition::unknown(types::RESTORED, reasons::LATER_WRITES_MISSING, message));
     }
     if let Some(segment) = missing_segment {
         let message = format!(
-            "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: {ends}; that happens when the original is lost while it archives, so check for missing writes before you rely on this cluster"
+            "the archive lacks the WAL segment {segment}, so the few later ones could not be replayed: \
+             {ends}; that happens when the original is lost while it archives, so check for missing writes \
+             before you rely on this cluster"
         );
         return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
     }
     if let Some(original) = unconfirmed_by {
         let message = format!(
-            "everything that was archived is restored, but {original} has not told where its WAL ends, so its volumes may have later writes: {ends}; check for missing writes before you delete those volumes, or restore again while {original} has a primary"
+            "everything that was archived is restored, but {original} has not told where its WAL ends, so \
+             its volumes may have later writes: {ends}; check for missing writes before you delete those \
+             volumes, or restore again while {original} has a primary, or at the active site if it is a \
+             standby site"
         );
         return Some(WantedCondition::unknown(types::RESTORED, reasons::END_UNCONFIRMED, message));
     }
@@ -68,7 +76,9 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         RestoreEnd::BeforeTarget => {
             let short = SignedDuration::from_secs((*seconds_before_target)?);
             let message = format!(
-                "the archive ends {short:#} before bootstrap.restore.target.time: {ends}; either the original wrote nothing in that time, or its last WAL was not archived, so check for missing writes before you rely on this cluster"
+                "the archive ends {short:#} before bootstrap.restore.target.time: {ends}; either the \
+                 original wrote nothing in that time, or its last WAL was not archived, so check for missing \
+                 writes before you rely on this cluster"
             );
             return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_BEFORE_TARGET, message));
         }
@@ -88,13 +98,16 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
 fn describe_abandoned_wal(restored: &Restored) -> Option<String> {
     if let Some(later) = restored.later_timeline {
         return Some(format!(
-            "the original went on with timeline {later}, of which no WAL is archived, so the data lacks those writes and may have some that the failover abandoned; check it before you rely on this cluster"
+            "the original went on with timeline {later}, of which no WAL is archived, so the data lacks \
+             those writes and may have some that the failover abandoned; check it before you rely on this \
+             cluster"
         ));
     }
     let timelines: Vec<_> = restored.abandoned_timelines.iter().map(i64::to_string).collect();
     (!timelines.is_empty()).then(|| {
         format!(
-            "a failover abandoned WAL there, which may have further commits from before the target time; to get them, restore into another cluster with bootstrap.restore.target.timeline set to {}",
+            "a failover abandoned WAL there, which may have further commits from before the target time; to \
+             get them, restore into another cluster with bootstrap.restore.target.timeline set to {}",
             timelines.join(" or ")
         )
     })

@@ -76,3 +76,17 @@ fn a_standby_site_is_restored_from_the_directory_of_the_active_site() {
     let refusal = resolve("{cluster: old}", site("Standby", "directory", Value::Null)).unwrap_err();
     assert!(refusal.contains("active site") && !refusal.contains("BackupHealthy"), "{refusal}");
 }
+
+#[test]
+fn a_standby_site_does_not_confirm_the_end_of_the_archive() {
+    let describe = |restore: &str| {
+        let source = site("Standby", "directory", json!("west-t02"));
+        let copy = with_spec(&format!("  bootstrap: {{restore: {restore}}}"));
+        let objects = ObservedObjects { restore_source: Some(Box::new(source)), ..nothing() };
+        operator::build::original::describe(&observe(&copy, &objects))
+    };
+    let silent = describe("{cluster: old}").unwrap();
+    assert_eq!((silent.position, silent.problem), (None, None));
+    assert!(describe("{cluster: old, clusterUid: east}").is_none());
+    assert!(describe("{cluster: old, target: {time: '2026-01-01T00:00:00Z'}}").is_none());
+}
