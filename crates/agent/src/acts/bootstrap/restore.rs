@@ -166,12 +166,9 @@ async fn open_source<'a>(
 ) -> anyhow::Result<Source<'a>> {
     let repository = source::repository(wanted)?;
     let mut source = Source::open(&context.backups, &context.act_progress, repository, directory).await?;
-    let timeline = restore.target.as_ref().and_then(|target| target.timeline);
+    // Without an archive there is no history to follow, so earlier backups would not help.
     let suffices = |info: &Info| {
-        // Two sites can use one timeline ID, so an earlier timeline is looked for only in the named
-        // directory.
-        let is_newest_history = info.newest_timeline().is_some_and(|it| timeline.unwrap_or(it) == it);
-        !is_newest_history || RestorePlan::new(info, restore, Timestamp::now()).is_ok()
+        info.last_segment().is_none() || RestorePlan::new(info, restore, Timestamp::now()).is_ok()
     };
     source.reach_back(suffices).await?;
     Ok(source)

@@ -33,18 +33,22 @@ impl Lineage {
         Self { root, reached: BackupDirectory::parse(directory), limit: None, ancestors: Vec::new() }
     }
 
+    /// Goes to the previous directory, and returns its fork.
+    async fn step_back(&mut self) -> anyhow::Result<Option<Position>> {
+        // A notice names only the last few ancestors. The notice of the oldest one names further ones.
+        if self.ancestors.is_empty() {
+            self.ancestors = read_ancestors(&self.root, &self.reached).await?;
+        }
+        let previous = self.ancestors.pop().filter(|it| it.tenure.number < self.reached.tenure);
+        let Some(ancestor) = previous else { return Ok(None) };
+        self.limit = Some(self.limit.map_or(ancestor.fork, |limit| limit.min(ancestor.fork)));
+        self.reached = ancestor.tenure.directory();
+        Ok(self.limit)
+    }
+
     /// Skips directories without WAL, because users delete them in any order.
     pub(crate) async fn read_previous(&mut self) -> anyhow::Result<Option<EarlierDirectory>> {
-        loop {
-            // A notice names only the last few ancestors. The notice of the oldest one names further ones.
-            if self.ancestors.is_empty() {
-                self.ancestors = read_ancestors(&self.root, &self.reached).await?;
-            }
-            let previous = self.ancestors.pop().filter(|it| it.tenure.number < self.reached.tenure);
-            let Some(ancestor) = previous else { return Ok(None) };
-            let fork = self.limit.map_or(ancestor.fork, |limit| limit.min(ancestor.fork));
-            self.limit = Some(fork);
-            self.reached = ancestor.tenure.directory();
+        while let Some(fork) = self.step_back().await? {
             let repository = self.root.below(&self.reached.to_string());
             let mut info = repository.info().await?;
             if info.last_segment().is_some() {
@@ -52,6 +56,16 @@ impl Lineage {
                 return Ok(Some(EarlierDirectory { repository, fork, info }));
             }
         }
+        Ok(None)
+    }
+
+    /// The earlier directory to which this timeline was written, if it is from before a takeover.
+    pub(crate) async fn find_owner(mut self, timeline: Timeline) -> anyhow::Result<Option<String>> {
+        let mut owner = None;
+        while self.step_back().await?.is_some_and(|fork| timeline <= fork.timeline) {
+            owner = Some(self.reached.to_string());
+        }
+        Ok(owner)
     }
 }
 

@@ -19,6 +19,12 @@ async fn note(site: &TestSite, text: &str) -> Result<Timestamp> {
 }
 
 async fn start_copy(sites: &Sites, index: u8, time: Timestamp) -> TestSite {
+    let copy = prepare_copy(sites, index, time).await;
+    copy.start();
+    copy
+}
+
+async fn prepare_copy(sites: &Sites, index: u8, time: Timestamp) -> TestSite {
     let copy = TestSite::new("copy", index, &postgres_binaries(), 1).await;
     sites.connect(&copy);
     let mut repository = sites.stores[0].repository(&copy);
@@ -33,7 +39,6 @@ async fn start_copy(sites: &Sites, index: u8, time: Timestamp) -> TestSite {
             "target": {"time": format!("{time:.6}")},
         },
     }));
-    copy.start();
     copy
 }
 
@@ -97,6 +102,10 @@ pub(super) async fn stay_restorable_by_time(sites: &Sites) -> Result<()> {
     expect_notes(start_copy(sites, 2, at_east).await, "a").await?;
     let restored = expect_notes(start_copy(sites, 3, in_abandoned_time).await, "a b").await?;
     ensure!(restored["abandonedTimelines"] == json!([1]), "{restored}");
+    let as_advised = prepare_copy(sites, 8, in_abandoned_time).await;
+    as_advised.change_settings(&json!({"restore": {"target": {"timeline": 1}}}));
+    as_advised.start();
+    expect_notes(as_advised, "a abandoned abandoned b").await?;
     expect_notes(start_copy(sites, 4, before_backup_of_west).await, "a b c").await?;
     let restored = expect_notes(start_copy(sites, 5, before_switchover).await, "a b c d").await?;
     ensure!(restored["end"] == "Target" && restored["abandonedTimelines"].is_null(), "{restored}");

@@ -5,11 +5,13 @@ use std::time::Duration;
 use anyhow::{Context as _, bail};
 use api::{MemberSettings, Origin, Repository, Restore};
 use backup::PgBackRest;
+use ha::Timeline;
 
 use crate::acts::context::Context;
 use crate::backups::open;
 use crate::backups::reading::chain::{self, Choice, Doubt};
 use crate::backups::reading::directories::{self, Owner};
+use crate::backups::reading::lineage::Lineage;
 use crate::backups::reading::source::{self, SUBDIRECTORY};
 
 /// A restore that names its directory waits this long to learn whether there is a later one.
@@ -39,6 +41,12 @@ pub(super) async fn select(
     if let Some(uid) = &restore.cluster_uid
         && !parent.below(uid).list().await?.is_empty()
     {
+        // A user who names a timeline from before a takeover wants the commits that were abandoned on it.
+        if let Some(timeline) = restore.target.as_ref().and_then(|target| target.timeline)
+            && let Some(uid) = Lineage::new(parent.clone(), uid).find_owner(Timeline(timeline)).await?
+        {
+            return Ok(Some(Selection { uid, later: None }));
+        }
         // A copy of another cluster is meant to lack the writes of earlier copies.
         let is_newest_wanted = restore.target.is_none() && restore.cluster.is_none();
         let later = if is_newest_wanted { find_later(&parent, owner, uid).await } else { None };
@@ -86,7 +94,9 @@ async fn select_from_chain(
             }
             if would_import && let Some(earlier) = all.iter().find(|it| it.belongs_to(owner)) {
                 bail!(
-                    "an earlier cluster of this name ended before its first backup, and may have taken writes that the source of bootstrap.import lacks; to import anyway, set another prefix, or remove the directory {} from the repository {}",
+                    "an earlier cluster of this name ended before its first backup, and may have taken \
+                     writes that the source of bootstrap.import lacks; to import anyway, set another prefix, \
+                     or remove the directory {} from the repository {}",
                     earlier.uid,
                     spec.name
                 );
@@ -103,7 +113,8 @@ async fn select_from_chain(
                 | Doubt::UpgradeWithoutBackup => begin_anew,
             };
             bail!(
-                "{doubt}; replace bootstrap.restore.optional by the clusterUid to restore, or {otherwise}; the repository {} has {}",
+                "{doubt}; replace bootstrap.restore.optional by the clusterUid to restore, or {otherwise}; \
+                 the repository {} has {}",
                 spec.name,
                 directories::describe(shown, owner)
             )
