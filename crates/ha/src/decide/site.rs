@@ -9,6 +9,7 @@ mod copy;
 mod departure;
 mod first_tenure;
 mod partner_check;
+mod rank;
 mod replacement;
 mod resignation;
 mod standby_site;

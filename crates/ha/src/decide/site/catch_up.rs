@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use super::replacement::{self, TURN_DELAY};
-use super::{has_passed, partner_check};
+use super::{has_passed, partner_check, rank};
 use crate::decide::context::DecisionContext;
 use crate::site::{
     CatchUp, CatchUpNews, CatchUpOrder, CatchUpStep, CopyState, PromotionFigures, PromotionOutcome,
@@ -28,6 +28,8 @@ pub(super) struct PromotionMemory {
     restoring_since: Option<Instant>,
     /// When the latest check for a serving partner began.
     pub(super) checked_since: Option<Instant>,
+    /// Whether that check has found the partner silent.
+    pub(super) is_checked: bool,
     /// When this member last waited for a peer that catches up.
     pub(super) waited_at: Option<Instant>,
 }
@@ -150,13 +152,14 @@ fn goes_first(ctx: &DecisionContext<'_>, said: &Announcement, step: CatchUpStep)
 /// Gives up the copy for the restore, but only while a peer keeps one that is as good.
 fn restore_in_place(ctx: &mut DecisionContext<'_>, standby: &Standby) -> CatchUpStep {
     let promise = &ctx.view.promise;
-    let mine = (promise.tenure(), Some(standby.timeline), standby.received.max(standby.replayed));
+    let mine = rank::own(ctx, standby);
     let is_at_rest = |news: &CatchUpNews| matches!(news.step, CatchUpStep::Waiting | CatchUpStep::Sealing);
     let keeps_copy = |said: &Announcement| {
         is_able(ctx, said)
             && said.site.state.is_some()
             && said.site.catch_up.as_deref().is_some_and(is_at_rest)
-            && (said.site.tenure.as_ref(), said.timeline, said.flushed) >= mine
+            && mine.is_some()
+            && rank::of_peer(ctx, said) >= mine
     };
     if promise.promotion_source(ctx.record()) != ctx.record().start_notice() {
         // After the partner's upgrade, nothing would repeat a restore that has failed.
@@ -185,6 +188,14 @@ pub(super) fn peer_may_get_further(ctx: &DecisionContext<'_>) -> bool {
         && peers_with_news(ctx).any(|(said, news)| {
             said.report.as_ref().is_none_or(|it| it.sealed_below <= ctx.epoch())
                 && !news.stores.iter().all(|store| is_settled(store, said))
+        })
+}
+
+/// Whether a peer is about to archive commits that only it has. After the takeover it would be cloned anew.
+pub(super) fn peer_rescues(ctx: &DecisionContext<'_>) -> bool {
+    ctx.view.site.as_ref().is_some_and(|facts| !facts.skips_wait)
+        && peers_with_news(ctx).any(|(said, news)| {
+            said.site.state == Some(CopyState::AwaitsRescue) && news.step != CatchUpStep::Sealing
         })
 }
 

@@ -14,14 +14,15 @@ use crate::site::{GroupView, SiteAnswer, SiteRefusal, SiteRequest, SiteRequestKi
 /// A takeover relies on no listing that is older than this.
 const CHECK_LIFETIME: Duration = Duration::from_secs(20);
 
-/// Returns false while the stores are being read, and if it refuses the request.
+/// Returns false while the stores are being read, and if it refuses the request. Once all were read, only
+/// a report of the partner refuses, so that one failed look does not waste a long restore.
 pub(super) fn passes(ctx: &mut DecisionContext<'_>, group: &GroupView, request: SiteRequest) -> bool {
     if request.kind == SiteRequestKind::PromoteAndStopPartner {
         return true;
     }
     let since = *ctx.memory.site.promotion.checked_since.get_or_insert(ctx.now);
     ctx.out.site.list_after = Some(since);
-    let has_read_all = group.all_read_at >= Some(since);
+    let has_read_all = ctx.memory.site.promotion.is_checked || group.all_read_at >= Some(since);
     if !has_read_all && !has_passed(ctx, since.after(STORE_PATIENCE)) {
         return false;
     }
@@ -37,14 +38,17 @@ pub(super) fn passes(ctx: &mut DecisionContext<'_>, group: &GroupView, request: 
         amend(ctx, ctx.epoch().next(), |site| site.answer = Some(answer));
         return false;
     }
+    ctx.memory.site.promotion.is_checked = true;
     true
 }
 
 /// Like [`passes`], but repeats an old check, because the partner may have returned during a long catch-up.
 pub(super) fn still_passes(ctx: &mut DecisionContext<'_>, group: &GroupView, request: SiteRequest) -> bool {
-    let is_old = group.all_read_at.is_some_and(|at| ctx.now.since(at) > CHECK_LIFETIME);
-    if is_old && group.all_read_at >= ctx.memory.site.promotion.checked_since {
-        ctx.memory.site.promotion.checked_since = None;
+    let is_old = group.all_read_at.is_none_or(|at| ctx.now.since(at) > CHECK_LIFETIME);
+    let memory = &mut ctx.memory.site.promotion;
+    if is_old && memory.is_checked {
+        memory.is_checked = false;
+        memory.checked_since = None;
     }
     passes(ctx, group, request)
 }

@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::time::Duration;
 
-use super::{amend, has_passed};
+use super::{amend, has_passed, rank};
 use crate::decide::context::DecisionContext;
 use crate::decide::upstream::RETRY_INTERVAL;
 use crate::site::{CatchUpStep, CopyState, FormerTenure, Rescued, SiteRecord, SiteStep};
@@ -12,6 +12,8 @@ use crate::{Announcement, Awaited, Condition, MemberId, Position, Rule, Standby}
 
 /// An obstacle may last for days, and each attempt lists the archive.
 const RESCUE_INTERVAL: Duration = Duration::from_secs(15);
+/// How long a promotion waits for the former leader, whose copy may be longer than those that are here.
+const LEADER_PATIENCE: Duration = Duration::from_secs(30);
 /// Gives the members time to hear who else is stranded.
 pub(super) const TURN_DELAY: Duration = Duration::from_secs(2);
 
@@ -30,7 +32,7 @@ fn covers(ctx: &DecisionContext<'_>, rescued: &Rescued, end: Position) -> bool {
 pub(super) fn mend(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: &Standby) {
     match (ctx.out.site.state, site.progress.former(), standby.end) {
         (Some(CopyState::AwaitsRescue), Some(former), Some(end)) => rescue(ctx, former, end),
-        (Some(CopyState::Stranded), ..) if has_turn(ctx) => restore_copy(ctx),
+        (Some(CopyState::Stranded), ..) if has_turn(ctx, standby) => restore_copy(ctx),
         (Some(CopyState::Stranded), ..) => ctx.wait_for(Awaited::RestoreTurn),
         _ => {}
     }
@@ -47,6 +49,8 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
     let rank = |member: &MemberId, end| (end, *member == former.leader, Reverse(member.name.clone()));
     let is_leader = *ctx.me() == former.leader;
     // A promotion waits only for the members that work on it.
+    let is_leader_overdue =
+        ctx.out.site.catch_up.is_some_and(|it| has_passed(ctx, it.since.after(LEADER_PATIENCE)));
     let is_promoting = ctx.out.site.catch_up.is_some();
     let will_rescue = |said: &Announcement| {
         !is_promoting || said.site.catch_up.as_ref().is_some_and(|it| it.step != CatchUpStep::Sealing)
@@ -61,7 +65,7 @@ fn rescue(ctx: &mut DecisionContext<'_>, former: &FormerTenure, end: Position) {
             }
     };
     let name = &former.leader.name;
-    let misses_leader = !is_promoting
+    let misses_leader = !is_leader_overdue
         && *name != ctx.me().name
         && ctx.may_lead(name)
         && ctx.fresh_peers().all(|said| said.member.name != *name);
@@ -79,17 +83,23 @@ fn readable_end(said: &Announcement) -> Option<Position> {
 }
 
 /// Whether this member may be restored now. One copy stays whole, in case the active site is lost meanwhile.
-fn has_turn(ctx: &mut DecisionContext<'_>) -> bool {
+fn has_turn(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     let since = *ctx.memory.site.stranded_since.get_or_insert(ctx.now);
+    // The worst copy goes first, and the best only when a restored one has reached it. A restore may have had
+    // to take an old backup.
+    let mine = rank::own(ctx, standby);
+    let is_as_good =
+        |said: &&Announcement| ctx.view.volume.fault.is_some() || rank::of_peer(ctx, said) >= mine;
     let goes_first = |said: &Announcement| {
         said.condition == Condition::Cloning
             || said.volume.unusable
-            || (said.site.state == Some(CopyState::Stranded) && said.member.name < ctx.me().name)
+            || (said.site.state == Some(CopyState::Stranded)
+                && (rank::of_peer(ctx, said), &said.member.name) < (mine, &ctx.me().name))
     };
-    let is_spare =
-        ctx.is_passive() || ctx.active_peers().any(|said| said.site.state == Some(CopyState::Following));
+    let is_spare = ctx.is_passive()
+        || ctx.active_peers().filter(is_as_good).any(|said| said.site.state == Some(CopyState::Following));
     let is_alone = ctx.view.settings.electable.iter().all(|name| *name == ctx.me().name);
-    let leaves_copy = is_alone || ctx.active_peers().any(|said| said.site.state.is_some());
+    let leaves_copy = is_alone || ctx.active_peers().filter(is_as_good).any(|said| said.site.state.is_some());
     (is_spare || (leaves_copy && !ctx.active_peers().any(goes_first)))
         && has_passed(ctx, since.after(TURN_DELAY))
 }

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::catch_up::{self, STORE_PATIENCE};
-use super::{amend, copy, has_passed, open_request, partner_check};
+use super::{amend, copy, has_passed, open_request, partner_check, rank};
 use crate::decide::context::DecisionContext;
 use crate::decide::{forced_promotion, new_term::next_term, votes::collect_votes};
 use crate::record::HISTORY_KEPT;
@@ -77,7 +77,7 @@ fn has_all_wal(ctx: &DecisionContext<'_>, facts: &SiteView, standby: &Standby, o
 
 /// Whether a sealed member holds back its promotion. No timer runs while a peer catches up.
 fn awaits_catch_up(ctx: &mut DecisionContext<'_>, end: Position, sealed_at: Instant) -> bool {
-    if catch_up::peer_may_get_further(ctx) {
+    if catch_up::peer_may_get_further(ctx) || catch_up::peer_rescues(ctx) {
         ctx.memory.site.promotion.waited_at = Some(ctx.now);
         return true;
     }
@@ -95,16 +95,18 @@ fn has_listed_again(ctx: &mut DecisionContext<'_>, facts: &SiteView, since: Inst
 /// Whether a peer with a better copy, or a preferred one with an equal copy, still has time to take over.
 fn awaits_peers(ctx: &mut DecisionContext<'_>, end: Position, since: Instant) -> bool {
     let settings = &ctx.view.settings;
-    let mine = (ctx.view.promise.tenure(), end);
+    let tenure = ctx.view.promise.tenure();
+    let mine = rank::at(ctx, tenure, end);
     let preference =
         |name: &MemberName| (!settings.is_leaving(name), settings.priority(name), Reverse(name.clone()));
     let patience_for = |said: &Announcement| {
         let report = said.report.as_ref().filter(|it| it.sealed_below > ctx.epoch());
-        match report.map(|report| (said.site.tenure.as_ref(), report.position)) {
+        match report.map(|report| rank::at(ctx, said.site.tenure.as_ref(), report.position)) {
             Some(theirs) if theirs > mine => Some(WAIT_FOR_BETTER),
             Some(theirs) => (theirs == mine && preference(&said.member.name) > preference(&ctx.me().name))
                 .then_some(WAIT_FOR_SEALS),
-            None if said.site.tenure.as_ref() == mine.0 && said.flushed > Some(end.lsn) => {
+            None if rank::of_peer(ctx, said) > Some(mine) => Some(WAIT_FOR_BETTER),
+            None if said.site.tenure.as_ref() == tenure && said.flushed > Some(end.lsn) => {
                 Some(WAIT_FOR_BETTER)
             }
             None if ctx.out.site.state == Some(CopyState::Following) => Some(WAIT_FOR_SEALS),

@@ -28,6 +28,9 @@ impl Promotion {
         let record =
             Record { phase: Phase::Standby, epoch: Epoch(1), site, ..Record::uninitialised("cluster") };
         let mut view = view(1, record.clone(), standby(Some(at(1, 50)), None));
+        if let Postgres::Standby(standby) = &mut view.postgres {
+            standby.replayed = Some(Lsn(50));
+        }
         view.promise.last_record = Some(record);
         view.promise.join(start);
         let stores = [("a".to_owned(), a), ("b".to_owned(), b)].into();
@@ -55,11 +58,15 @@ impl Promotion {
     fn hear_peer(&mut self, step: CatchUpStep) {
         let news =
             CatchUpNews { step, stores: ["b".to_owned()].into(), figures: PromotionFigures::default() };
-        let mut said = sent_by(2);
+        let mut said = Announcement { flushed: Some(Lsn(50)), ..sent_by(2) };
         said.site.tenure = self.view.promise.tenure().cloned();
         said.site.state = Some(CopyState::Following);
         said.site.catch_up = Some(Box::new(news));
         hear(&mut self.view, said);
+    }
+
+    fn peer(&mut self) -> &mut Announcement {
+        &mut peer_mut(&mut self.view, 2).announcement
     }
 
     fn decide_at(&mut self, second: u64) -> Decision {
@@ -165,5 +172,51 @@ fn the_partner_is_checked_again_after_a_long_catch_up() {
         promotion.facts().group.all_read_at = Some(NOW.after(Duration::from_secs(100)));
         promotion.facts().group.partner_serves = has_returned;
         assert_eq!(promotion.answer_at(101).unwrap().refusal.is_some(), has_returned);
+    }
+}
+
+#[test]
+fn one_failed_look_does_not_end_a_catch_up() {
+    let mut promotion = Promotion::new(SiteRequestKind::Promote, Drained, Backup);
+    promotion.facts().group.all_read_at = Some(NOW);
+    promotion.decide_at(1);
+    promotion.facts().group.all_read_at = None;
+    assert_eq!(promotion.answer_at(100), None);
+    promotion.facts().skips_wait = true;
+    assert!(promotion.seals_at(200));
+    assert_eq!(promotion.answer_at(209), None);
+    assert!(promotion.answer_at(210).unwrap().has_unread_store);
+}
+
+#[test]
+fn a_promotion_waits_for_the_rescue_of_a_peer() {
+    let mut promotion = Promotion::forced(Drained, Drained);
+    promotion.hear_peer(CatchUpStep::Rescuing);
+    promotion.peer().site.state = Some(CopyState::AwaitsRescue);
+    assert!(promotion.seals_at(10));
+    assert_eq!(promotion.answer_at(9000), None);
+}
+
+#[test]
+fn a_stranded_copy_is_not_given_up_for_an_old_backup_in_a_newer_tenure() {
+    for is_promoted in [true, false] {
+        for (peer_end, is_given_up) in [(at(1, 20), false), (at(2, 45), true)] {
+            let mut site = Promotion::forced(Drained, Backup);
+            let mut record = site.view.promise.last_record.clone().unwrap();
+            let later = record.start_notice().unwrap().forked_at(at(1, 40), 3, "west", "west");
+            record.site = Some(Box::new(Notices::from(later.clone()).into()));
+            site.view.record = known(record.clone());
+            site.view.promise.last_record = Some(record);
+            site.memory = Memory::default();
+            site.facts().request.take_if(|_| !is_promoted);
+            site.facts().staging = Staging::NoRoom;
+            site.facts().has_backup = true;
+            site.hear_peer(CatchUpStep::Sealing);
+            site.peer().site.tenure = Some(later.tenure);
+            site.peer().timeline = Some(peer_end.timeline);
+            site.peer().flushed = Some(peer_end.lsn);
+            site.decide_at(0);
+            assert_eq!(site.step_at(10).is_some(), is_given_up, "{is_promoted} {peer_end}");
+        }
     }
 }
