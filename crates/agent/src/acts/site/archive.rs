@@ -11,7 +11,7 @@ use ha::site::Tenure;
 
 use crate::backups::{BackupContext, open};
 pub(super) use contents::last_backup_in;
-pub(super) use silence::{Silent, unless_silent};
+pub(super) use silence::{Silent, unless_silent, wait_for_answer};
 
 /// One task's access to one repository.
 pub(crate) struct Store {

@@ -29,6 +29,7 @@ pub(super) fn view(context: &Context, facts: &SiteFacts) -> Option<CatchUp> {
     let copy = match &end {
         None if promise.has_whole_copy() => OwnCopy::Unmeasured,
         None => OwnCopy::Missing,
+        Some(_) if awaits_switch(context, facts.feed) => OwnCopy::Unmeasured,
         Some(end) => OwnCopy::Ends(end),
     };
     // After the partner's upgrade, only the tenure that was upgraded is still fed.
@@ -48,6 +49,13 @@ pub(super) fn view(context: &Context, facts: &SiteFacts) -> Option<CatchUp> {
         rescue_failed: facts.rescue_failed_at >= Some(since),
         figures: figures(context, facts, surveys),
     })
+}
+
+/// Whether replay has yet to reach the timeline that was fed last. It can hang at the switch until the feed
+/// restarts the server, so no seal may end the feed before that.
+fn awaits_switch(context: &Context, feed: Feed) -> bool {
+    let replayed = context.site.measurements.borrow().replayed;
+    matches!(feed, Feed::Running { end } if replayed.is_some_and(|it| it.timeline < end.timeline))
 }
 
 fn figures(context: &Context, facts: &SiteFacts, surveys: &Surveys) -> PromotionFigures {
@@ -101,7 +109,8 @@ pub(super) async fn watch_replay(context: Arc<Context>) {
 fn waits_for_server(context: &Context) -> bool {
     let orders = context.site.duties.borrow().orders;
     let feed = context.site.facts.borrow().feed;
-    let is_fetching = matches!(feed, Feed::Running { end } if !feed::is_far_ahead(context, end));
+    let is_fetching = matches!(feed, Feed::Running { end } if !feed::is_far_ahead(context, end))
+        && !awaits_switch(context, feed);
     let should_fetch = orders.catch_up.is_some_and(|it| it.step == CatchUpStep::Replaying);
     context.promise.get().has_whole_copy() && (orders.state.is_none() || (should_fetch && !is_fetching))
 }

@@ -40,7 +40,7 @@ async fn wait_for_silence(store: &PgBackRest, into: Option<&Path>) {
     }
 }
 
-async fn wait_for_answer(store: &PgBackRest) {
+pub(crate) async fn wait_for_answer(store: &PgBackRest) {
     // No archive has this version, so the answer is as short as one can be.
     while store.archived_timelines(&Info::of_major(0)).await.is_err() {
         sleep(RETRY_PAUSE).await;

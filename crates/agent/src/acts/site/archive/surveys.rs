@@ -1,6 +1,7 @@
 //! Surveys each store by itself, for a promotion or for a member that needs a backup.
 //!
-//! A promotion asks once, which fixes its goal even if the partner still writes.
+//! A promotion asks only once where the archive ends, which fixes its goal even if the partner still writes.
+//! The backups are listed again and again, because they come and go, and a listing may fail.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,7 +24,7 @@ const TICK: Duration = Duration::from_millis(200);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 /// For how long a promotion asks again for a file that cannot be read.
-pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(10);
+pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Question {
@@ -54,6 +55,22 @@ pub(crate) enum Extent {
     Unknown,
     Empty,
     Until(LastSegment),
+}
+
+impl Survey {
+    /// During a promotion, a failed listing takes nothing back, because that would cancel a running restore.
+    fn update(&mut self, mut contents: Contents, question: &Question) {
+        if let Some(known) = self.contents.take()
+            && contents.error.is_some()
+            && question.requested_at.is_some()
+        {
+            contents.history = contents.history.or(known.history);
+            if contents.backups.iter().map(|it| it.end).max() < known.backups.iter().map(|it| it.end).max() {
+                contents.backups = known.backups;
+            }
+        }
+        self.contents = Some(contents);
+    }
 }
 
 impl Surveys {
@@ -114,11 +131,12 @@ async fn survey(context: &Context, spec: &Repository, question: &Question) {
     let store = Store::new(spec.clone(), "search");
     let mut surveyor = Surveyor { context, store, source: &question.source };
     if question.requested_at.is_some() {
-        return surveyor.survey_once().await;
+        surveyor.survey_once().await;
+        sleep(SEARCH_INTERVAL).await;
     }
     loop {
         let contents = surveyor.read_contents().await;
-        surveyor.note(|survey| survey.contents = Some(contents));
+        surveyor.note(|survey| survey.update(contents, question));
         sleep(SEARCH_INTERVAL).await;
     }
 }

@@ -12,7 +12,7 @@ use postgres::wal::timeline_history::History;
 use crate::acts::site::archive::contents::ListedBackup;
 use crate::acts::site::archive::surveys::Surveys;
 
-/// After this many failures, a backup neither holds up a promotion nor costs a member its copy.
+/// After this many failures without progress, a backup holds up no promotion and costs no member its copy.
 const MAX_ATTEMPTS: u32 = 2;
 /// Outside a promotion, such a backup is tried again after this time.
 const FAILURE_LIFETIME: Duration = Duration::from_secs(900);
@@ -59,6 +59,8 @@ pub(crate) struct FailedBackups(BTreeMap<(String, Option<String>), Failures>);
 struct Failures {
     count: u32,
     last_at: Instant,
+    /// The most bytes that an attempt has left on the volume.
+    copied: u64,
 }
 
 impl FailedBackups {
@@ -66,16 +68,18 @@ impl FailedBackups {
         self.0.clear();
     }
 
-    pub(crate) fn note(&mut self, store: &str, label: Option<&str>, now: Instant) {
+    /// An attempt that got further than all before it counts as the first, so a long restore outlasts hiccups.
+    pub(crate) fn note(&mut self, store: &str, label: Option<&str>, copied: u64, now: Instant) {
         let failures = self.0.entry((store.to_owned(), label.map(str::to_owned))).or_default();
-        *failures = Failures { count: failures.count.saturating_add(1), last_at: now };
+        let count = if copied > failures.copied { 1 } else { failures.count.saturating_add(1) };
+        *failures = Failures { count, last_at: now, copied: copied.max(failures.copied) };
     }
 
     fn of(&self, store: &str, backup: &ListedBackup) -> Failures {
         let find = |label| self.0.get(&(store.to_owned(), label)).copied().unwrap_or_default();
         let own = find(Some(backup.info.label.clone()));
         let shared = find(None);
-        Failures { count: own.count.saturating_add(shared.count), last_at: own.last_at.max(shared.last_at) }
+        Failures { count: own.count.max(shared.count), last_at: own.last_at.max(shared.last_at), ..own }
     }
 }
 

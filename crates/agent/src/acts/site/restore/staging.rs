@@ -19,7 +19,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::choice::{ChosenBackup, CopyEnd};
-use super::download::{Download, free_bytes};
+use super::download::{Download, NoRoom, RESERVE_BYTES, free_bytes};
 use super::{adopt_copy, choose_backup, copy_end};
 use crate::acts::context::Context;
 use crate::acts::site::duties::Duties;
@@ -29,8 +29,6 @@ use crate::backups::reading::backup_files::measure;
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-/// The room that the running server keeps for itself.
-const RESERVE_BYTES: u64 = 128 << 20;
 
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) enum StagedCopy {
@@ -143,10 +141,17 @@ async fn stage(
     let progress = &context.site.staging_progress;
     progress.forget();
     let into = layout.staged_data();
-    Download { context, stores: &config.stores, chosen, into, progress, must_pass: Some(present) }
-        .run()
-        .await?;
-    Ok(StagedCopy::Ready { source: Box::new(chosen.source.clone()), passes: present.clone() })
+    let download =
+        Download { context, stores: &config.stores, chosen, into, progress, must_pass: Some(present) };
+    match download.run().await {
+        Ok(()) => Ok(StagedCopy::Ready { source: Box::new(chosen.source.clone()), passes: present.clone() }),
+        Err(error) if error.is::<NoRoom>() => {
+            tracing::warn!(%error, "the backup beside the data is given up");
+            discard(context).await?;
+            Ok(StagedCopy::NoRoom)
+        }
+        Err(error) => Err(error),
+    }
 }
 
 /// Replaces the data directory by the staged copy.

@@ -80,7 +80,7 @@ fn neither_time_nor_an_old_search_nor_one_error_gives_up_a_store() {
     fed.note_miss("b", second(8), second(11), None);
     fed.note_miss("b", second(12), second(13), Some("busy".to_owned()));
     assert_eq!(offer_of_b(7, &fed, &failed), StoreOffer::Wal);
-    fed.note_miss("b", second(22), second(23), Some("busy".to_owned()));
+    fed.note_miss("b", second(42), second(43), Some("busy".to_owned()));
     assert_eq!(offer_of_b(7, &fed, &failed), StoreOffer::Backup);
 }
 
@@ -90,8 +90,9 @@ fn only_a_working_backup_beyond_the_gap_is_offered() {
     let mut fed = FeedProgress::new(tenure(), start_of(5));
     fed.note_miss("b", second(11), second(12), None);
     assert_eq!(offer_of_b(5, &fed, &failed), StoreOffer::OutOfReach);
-    failed.note("b", Some("full"), second(20));
+    failed.note("b", Some("full"), 100, second(20));
+    failed.note("b", Some("full"), 200, second(25));
     assert_eq!(offer_of_b(6, &fed, &failed), StoreOffer::Backup);
-    failed.note("b", None, second(30));
+    failed.note("b", Some("full"), 200, second(30));
     assert_eq!(offer_of_b(6, &fed, &failed), StoreOffer::OutOfReach);
 }
