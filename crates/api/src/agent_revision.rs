@@ -162,6 +162,7 @@ capabilities! {
     OwnSessions: 5, Awaited, "keep its own sessions independent of your settings, rights and triggers", [];
     AnyHistory: 5, Awaited, "archive WAL after a restore to a time before a failover", [];
     WithdrawnDrops: 5, Awaited, "check a drop again at the last moment, and keep secrets out of debug logs", [];
+    SiteCatchUp: 5, Awaited, "reach all that is archived before its site is promoted", [];
     SiteDeparture: 5, Awaited, "leave its group when `site` is removed", [];
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
     SiteWarnings: 5, Awaited, "warn of passwords and limits that a takeover would change, and name the sites' directories", [];

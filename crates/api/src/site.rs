@@ -60,6 +60,9 @@ impl Site {
 pub struct SiteRemoval {
     /// The object stores that the spec still lists. The settings also keep those that it has dropped.
     pub remaining_repositories: Vec<String>,
+    /// The object stores that the site had at the removal. Only these are kept against the spec.
+    #[serde(default)]
+    pub kept_repositories: Vec<String>,
 }
 
 /// A request that the operator passes on to the members.

@@ -68,6 +68,10 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
         .and_then(|()| crate::site::validation::check(observed).map_err(SpecRefusal::Site))
         .and_then(|()| validate_or_keep_template(observed, defaults, &earlier))
         .and_then(|cluster| import::check(observed, cluster.choices.version).map(|()| cluster))
+        .and_then(|cluster| {
+            crate::site::validation::check_after_takeover(observed).map_err(SpecRefusal::Site)?;
+            Ok(cluster)
+        })
         .map(|cluster| crate::site::departure::keep_in_force(observed, cluster));
     let ready = observed.facts.members.values().filter(|it| it.pool == PoolId::Default && it.ready);
     let cluster =

@@ -294,7 +294,7 @@ pub(crate) struct SitePromote {
     /// Go ahead although the partner accepted writes within the last minute, or a repository cannot be read.
     #[arg(long)]
     pub(crate) stop_partner: bool,
-    /// Take over now, and lose the archived commits that this site lacks. Also ends a running promotion's wait.
+    /// Take over now, and lose the archived commits that this site lacks. This also works midway.
     #[arg(long)]
     pub(crate) skip_wait: bool,
     #[command(flatten)]

@@ -2,8 +2,8 @@
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use super::{PromotionStep, SitePromotion, SiteStatus};
-use crate::Backup;
+use super::{PromotionStep, SitePromotion, SiteStatus, SiteWarningReason};
+use crate::{Backup, Capability, PostgresCluster};
 
 impl SitePromotion {
     /// What the members are doing, and how far they are.
@@ -40,11 +40,13 @@ impl SiteStatus {
     /// What a user must know although the promotion of `epoch` has succeeded, the most urgent first.
     pub fn warnings_after_promotion(&self, epoch: u64, backup: Option<&Backup>) -> Vec<String> {
         let shortfall = self.promotion_of(epoch).and_then(SitePromotion::describe_shortfall);
-        self.describe_missing_notice(backup).into_iter().chain(shortfall).collect()
+        let departed = self.warnings.iter().filter(|it| it.reason == SiteWarningReason::PartnerLeft);
+        let departed = departed.map(|warning| warning.message.clone());
+        departed.chain(self.describe_missing_notice(backup)).chain(shortfall).collect()
     }
 
     /// Names the repositories from which the partner cannot learn that this site is active.
-    pub fn describe_missing_notice(&self, backup: Option<&Backup>) -> Option<String> {
+    fn describe_missing_notice(&self, backup: Option<&Backup>) -> Option<String> {
         let lacking = self.repositories_without_notice.as_ref().filter(|names| !names.is_empty())?;
         let names = lacking.join(", ");
         let mut stores = backup.into_iter().flat_map(Backup::site_stores);
@@ -59,6 +61,18 @@ impl SiteStatus {
                  reaches no other goes on accepting writes, so keep clients away from it"
             )
         })
+    }
+}
+
+impl PostgresCluster {
+    /// Warns if a member would take over without catching up. It can overtake a member that does catch up.
+    pub fn older_agents_warning(&self) -> Option<&'static str> {
+        let oldest = self.status.as_ref()?.pinned.as_ref()?.oldest_agent;
+        (!oldest.supports(Capability::SiteCatchUp)).then_some(
+            "some members have an older agent, whose promotion ignores a repository that it cannot read, and \
+             can lose archived commits without saying so; run `kubectl matriarch restart` at this site \
+             before you ask for one",
+        )
     }
 }
 

@@ -115,7 +115,7 @@ pub enum PromotionStep {
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SiteWarning {
-    /// `PasswordsDiffer`, `LowerLimits`, `ShortWalRetention` or `LateReports`.
+    /// `PasswordsDiffer`, `LowerLimits`, `ShortWalRetention`, `LateReports` or `PartnerLeft`.
     #[schemars(with = "String", length(max = 64))]
     pub reason: SiteWarningReason,
     /// What would happen, and how to prevent it.
@@ -134,6 +134,8 @@ pub enum SiteWarningReason {
     ShortWalRetention,
     /// The partner's reports are old when they arrive: a bucket is a replica, or a clock is wrong.
     LateReports,
+    /// The partner has removed `spec.site`, so it would not stop after a promotion.
+    PartnerLeft,
     /// A warning of a newer agent.
     #[serde(other)]
     Unknown,

@@ -8,7 +8,7 @@ use crate::Instant;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Departure {
-    /// For each store that remains in the spec, when its last listing began. A listing counts only if it shows
-    /// this site's notice, because a replaced partner needs that, and nobody would write it later.
+    /// For each store that remains in the spec, when its last listing began. The listing must show this
+    /// site's notice, which nobody would write later. Removed stores that still work may be included.
     pub remaining_listed_at: Vec<Option<Instant>>,
 }

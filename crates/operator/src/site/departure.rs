@@ -30,18 +30,22 @@ pub(crate) fn find_pending(observed: &ObservedCluster) -> Option<PendingDepartur
     let site = settings.site?;
     let without_schedules = || Backup { schedules: Some(Vec::new()), ..Backup::default() };
     let mut backup = spec.backup.clone().unwrap_or_else(without_schedules);
-    for store in settings.backup.iter().flat_map(Backup::site_stores) {
+    // A store that was added after the removal has no notice of a successor, and may be a mistake.
+    let earlier = settings.site_removal.as_ref();
+    let is_kept = |store: &&Repository| earlier.is_none_or(|it| it.kept_repositories.contains(&store.name));
+    let kept: Vec<_> = settings.backup.iter().flat_map(Backup::site_stores).filter(is_kept).collect();
+    for store in &kept {
         keep_store(&mut backup, store);
     }
-    let is_in_spec = |store: &&Repository| {
-        spec.backup.iter().flat_map(Backup::site_stores).any(|wanted| has_same_files(wanted, store))
+    let in_spec: Vec<_> = spec.backup.iter().flat_map(Backup::site_stores).collect();
+    let removal = SiteRemoval {
+        remaining_repositories: names_in(&backup, &in_spec),
+        kept_repositories: names_in(&backup, &kept),
     };
-    let remaining_repositories =
-        backup.site_stores().filter(is_in_spec).map(|store| store.name.clone()).collect();
     Some(PendingDeparture {
         site,
         backup,
-        removal: SiteRemoval { remaining_repositories },
+        removal,
         can_agents_leave: settings.oldest_agent.supports(Capability::SiteDeparture),
     })
 }
@@ -67,6 +71,12 @@ fn keep_store(backup: &mut Backup, store: &Repository) {
     }
 }
 
+/// The names under which `backup` leads to the files of these stores.
+fn names_in(backup: &Backup, stores: &[&Repository]) -> Vec<String> {
+    let found = backup.site_stores().filter(|it| stores.iter().any(|store| has_same_files(it, store)));
+    found.map(|store| store.name.clone()).collect()
+}
+
 fn has_same_files(one: &Repository, other: &Repository) -> bool {
     one.store().map(Store::location) == other.store().map(Store::location)
 }
@@ -81,13 +91,17 @@ pub(crate) fn keep_in_force(observed: &ObservedCluster, mut cluster: ValidatedCl
 }
 
 /// `StandbySiteCurrent` of an active site that is leaving its group.
-pub(crate) fn condition(observed: &ObservedCluster) -> Option<WantedCondition> {
+pub(crate) fn condition(observed: &ObservedCluster, is_spec_accepted: bool) -> Option<WantedCondition> {
     let pending = find_pending(observed).filter(|_| !observed.facts.leadership.is_standby_site())?;
+    let wait = if is_spec_accepted {
+        explain_wait(observed, &pending)
+    } else {
+        "that needs an accepted spec; see the condition SpecValid".to_owned()
+    };
     let message = format!(
         "spec.site was removed, and the members keep it and its repositories until they have checked that {} \
-         has not taken over; {}",
-        pending.site.partner,
-        explain_wait(observed, &pending)
+         has not taken over; {wait}",
+        pending.site.partner
     );
     Some(WantedCondition::new(types::STANDBY_SITE_CURRENT, false, reasons::LEAVING_GROUP, message))
 }
@@ -109,6 +123,8 @@ fn explain_wait(observed: &ObservedCluster, pending: &PendingDeparture) -> Strin
         Some(name) => {
             format!("the repository {name} fails; if it is gone for good, remove it from spec.backup")
         }
-        None => "each repository of spec.backup must answer, and a removed one gets a minute".to_owned(),
+        None => "each repository of spec.backup must answer, a removed one gets a minute, and a promotion \
+                 of the partner is awaited"
+            .to_owned(),
     }
 }

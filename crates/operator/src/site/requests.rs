@@ -80,13 +80,18 @@ pub(crate) fn promote(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> 
         ControlFlow::Break(verdict) => return Some(verdict),
     };
     if cluster.spec.paused {
-        return Some(Verdict::paused());
+        let message = "spec.paused is set; that withdraws a promotion which has begun, and a new one runs \
+            when you unset it";
+        return Some(Verdict::new(Reason::Paused, message));
     }
     let reported = cluster.site_status().and_then(|site| site.promotion_of(request.epoch));
-    let message = reported.map_or_else(
+    let mut message = reported.map_or_else(
         || "the members replay what the repositories have, and the best copy then takes over".to_owned(),
         SitePromotion::describe_progress,
     );
+    if let Some(warning) = cluster.older_agents_warning() {
+        message = format!("{message}; {warning}");
+    }
     Some(Verdict::new(Reason::InProgress, message).with(request.order()))
 }
 

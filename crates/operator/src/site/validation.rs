@@ -1,6 +1,7 @@
 //! Refuses the specs with which two sites could not follow each other.
 
 use api::PostgresClusterSpec;
+use api::conditions::{reasons, types};
 use api::site::Site;
 use ha::site::SiteRecord;
 use kube::ResourceExt as _;
@@ -31,6 +32,11 @@ pub enum SiteMistake {
     )]
     UpgradeAtStandby,
     #[error(
+        "{0} was refused while this was the standby site, and a takeover does not put it into effect; take \
+         that edit back, and repeat it if you still want it"
+    )]
+    RefusedBeforeTakeover(&'static str),
+    #[error(
         "site: sites exchange WAL through object storage; add the same s3, azure or gcs repository to \
          spec.backup at both"
     )]
@@ -50,6 +56,29 @@ pub(crate) fn check(observed: &ObservedCluster) -> Result<(), SiteMistake> {
         return Err(SiteMistake::UpgradeAtStandby);
     }
     check_stores(spec)
+}
+
+/// Upholds the refusals of a standby site until the spec is edited again. Otherwise a promotion would begin a
+/// major upgrade, or make the site leave its group. Call this last, so that it hides no other refusal.
+pub(crate) fn check_after_takeover(observed: &ObservedCluster) -> Result<(), SiteMistake> {
+    let cluster = &observed.cluster;
+    let was_refused = cluster.status.iter().flat_map(|status| &status.conditions).any(|it| {
+        it.type_ == types::SPEC_VALID
+            && it.reason == reasons::REFUSED
+            && it.observed_generation == cluster.metadata.generation
+    });
+    let is_site = observed.objects.member_settings().is_some_and(|settings| settings.site.is_some());
+    let may_have_taken_over = observed.objects.known_record().is_none()
+        || recorded_site(observed).is_some_and(|site| site.progress.takeover().is_some());
+    if !(was_refused && is_site && may_have_taken_over) || observed.facts.upgrade.is_some() {
+        Ok(())
+    } else if cluster.spec.site.is_none() {
+        Err(SiteMistake::RefusedBeforeTakeover("site: its removal"))
+    } else if cluster.spec.update.major.is_some() {
+        Err(SiteMistake::RefusedBeforeTakeover("update.major: the upgrade"))
+    } else {
+        Ok(())
+    }
 }
 
 fn recorded_site(observed: &ObservedCluster) -> Option<&SiteRecord> {

@@ -69,7 +69,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
         }),
     );
     crate::site::conditions::amend(inputs.observed, &mut all);
-    all.extend(crate::site::departure::condition(inputs.observed));
+    all.extend(crate::site::departure::condition(inputs.observed, inputs.choices.is_some()));
     if inputs.is_stopped() {
         // No member runs, so the conditions that depend on the members' last reports are out of date.
         let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";

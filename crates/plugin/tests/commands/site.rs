@@ -136,3 +136,15 @@ fn the_status_shows_both_sites_and_the_lag() {
     }
     site("Active").expect(0, "status pg -o json", r#""partner": "east""#);
 }
+
+#[test]
+fn older_agents_and_a_refused_spec_are_named_before_the_question() {
+    let mut mock = site("Standby");
+    mock.cluster["status"]["conditions"] = json!([{"type": "SpecValid", "status": "False",
+        "reason": "Refused", "message": "a typo", "lastTransitionTime": "2026-12-24T15:30:00Z"}]);
+    for revision in [4, 5] {
+        mock.cluster["status"]["pinned"] = json!({"version": 17, "agentImage": "", "oldestAgent": revision});
+        let text = mock.expect(1, "site promote pg --allow-data-loss", "a typo");
+        assert_eq!(text.contains("can lose archived commits"), revision == 4, "{text}");
+    }
+}

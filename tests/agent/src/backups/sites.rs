@@ -31,6 +31,7 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
             .with_kind("backup-tools long released-agent"),
         long_test("killed-agents", SMALLEST, switchover::survives_a_kill_at_each_step),
         long_test("store-away", SMALLEST, switchover::outlasts_a_lost_store),
+        long_test("removal-during-promotion", SMALLEST, departure::departure_awaits_a_promotion),
         long_test("site-removed", TWO_STORES, departure::only_the_successor_leaves),
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
         long_test("promote-gap", TWO_MEMBERS, catch_up::promotion_crosses_a_gap),

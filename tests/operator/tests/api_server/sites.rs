@@ -66,6 +66,18 @@ async fn resign(world: &OperatorWorld) -> SitePromote {
     SitePromote { cluster_uid, epoch: 5, allow_data_loss: true, stop_partner: true, skip_wait: false }
 }
 
+/// Answers the request of [`resign`].
+async fn take_over(world: &OperatorWorld, leader: Value) {
+    change_record(world, |record| {
+        record["phase"] = json!("active");
+        record["epoch"] = json!(6);
+        record["leader"] = leader;
+        record["site"]["takeover"] = json!({"epoch": 6, "isForced": true, "hasServed": true});
+        record["site"]["answer"] = json!({"request": {"epoch": 5, "kind": "promoteAndStopPartner"}});
+    })
+    .await;
+}
+
 async fn wait_for_settings(world: &OperatorWorld, holds: impl Fn(&MemberSettings) -> bool) -> MemberSettings {
     wait::until("the members' settings", async || {
         let map = world.get(&CONFIG_MAP, &names::settings("pg")).await.ok_or_else(String::new)?;
@@ -102,6 +114,11 @@ async fn a_removed_site_and_its_stores_stay_until_the_leader_has_left_the_group(
     report(&world, json!({"unreadRepositories": ["b"]})).await;
     world.wait_for_condition("pg", "StandbySiteCurrent", "False", &["LeavingGroup", "b fails"]).await;
     assert_eq!(edit(&world, spec()).await.site_removal, None, "the edit is taken back");
+
+    let mut mistyped = spec()["backup"].clone();
+    mistyped["repositories"][0]["name"] = json!("c");
+    mistyped["repositories"][0]["s3"]["bucket"] = json!("mistyped");
+    assert_eq!(stores(&edit(&world, json!({"site": null, "backup": mistyped})).await).unwrap().len(), 3);
 
     let mut moved = spec()["backup"].clone();
     moved["repositories"][0]["s3"]["bucket"] = json!("elsewhere");
@@ -182,14 +199,7 @@ async fn a_promotion_is_undisturbed_and_reported_to_its_end() {
     report(&world, json!({"promotion": promotion})).await;
     wait_for_request(&world, &["Running", "pg-0 replays", "3 MiB left"]).await;
 
-    change_record(&world, |record| {
-        record["phase"] = json!("active");
-        record["epoch"] = json!(6);
-        record["leader"] = leader;
-        record["site"]["takeover"] = json!({"epoch": 6, "isForced": true, "hasServed": true});
-        record["site"]["answer"] = json!({"request": {"epoch": 5, "kind": "promoteAndStopPartner"}});
-    })
-    .await;
+    take_over(&world, leader).await;
     wait_for_request(&world, &["Done"]).await;
     let result = json!({"role": "Active", "repositoriesWithoutNotice": ["a", "b"],
         "promotion": {"step": "FellShort", "message": "it fell short"}});
@@ -208,4 +218,44 @@ async fn a_promotion_is_undisturbed_and_reported_to_its_end() {
         tokio::time::sleep(Duration::from_secs(1)).await;
         wait_for_request(&world, &["every repository has the notice"]).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_takeover_puts_no_refused_edit_into_effect() {
+    let (world, _operator) = active_site("site-refused").await;
+    let leader = json!(world.wait_for_record("pg").await.record().leader);
+    let upgrade = json!({"version": 18, "update": {"major": {"to": 18}}});
+    for (refused, words) in [(json!({"site": null}), "can only be removed"), (upgrade, "cannot be upgraded")]
+    {
+        let accepted = edit(&world, spec()).await.generation;
+        resign(&world).await;
+        world.edit("pg", refused).await;
+        world.wait_for_condition("pg", "SpecValid", "False", &[words]).await;
+        take_over(&world, leader.clone()).await;
+        world.wait_for_condition("pg", "SpecValid", "False", &["does not put it into effect"]).await;
+        assert_eq!(wait_for_settings(&world, |_| true).await.generation, accepted);
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_promotion_warns_of_older_agents_and_of_a_pause() {
+    let (world, operator) = active_site("site-older").await;
+    let request = resign(&world).await;
+    operator.kill();
+    let name = names::last_good_template("pg");
+    let map = world.get(&CONFIG_MAP, &name).await.unwrap();
+    let mut choices: Value = serde_json::from_str(map["data"]["choices.json"].as_str().unwrap()).unwrap();
+    choices["agentRevision"] = json!(4);
+    choices["agentImage"] = json!("registry.test/matriarch:older");
+    world.merge(&CONFIG_MAP, &name, &json!({"data": {"choices.json": choices.to_string()}})).await;
+    world.merge(&CLUSTER, "pg", &request.patch()).await;
+    let _operator = TestOperator::start(&world).await;
+    world.wait_for_condition("pg", "SiteWarning", "True", &["AgentTooOld"]).await;
+    wait_for_request(&world, &["Running", "can lose archived commits"]).await;
+
+    world.edit("pg", json!({"paused": true})).await;
+    wait_for_request(&world, &["Paused", "withdraws"]).await;
+    wait_for_settings(&world, |settings| settings.site_order.is_none()).await;
 }

@@ -5204,7 +5204,7 @@ spec:
                           maxLength: 2048
                           type: string
                         reason:
-                          description: '`PasswordsDiffer`, `LowerLimits`, `ShortWalRetention` or `LateReports`.'
+                          description: '`PasswordsDiffer`, `LowerLimits`, `ShortWalRetention`, `LateReports` or `PartnerLeft`.'
                           maxLength: 64
                           type: string
                       required:

@@ -180,18 +180,21 @@ impl Group {
         self.stores.values().map(|store| store.gap_end).min().flatten().map_or(due, |end| end.max(due))
     }
 
-    /// Whether the last report of any other cluster is fresh and says that it accepts writes. Names do not
-    /// count here, so that neither a misspelt `partner` nor a second standby site hides a writer.
-    fn does_another_serve(&self, record: &Record) -> bool {
+    /// Whether the last report of any other cluster is younger than `age`, and `says` holds for it. Names do
+    /// not count here, so that neither a misspelt `partner` nor a second standby site hides a writer.
+    pub(super) fn does_another_report(
+        &self,
+        record: &Record,
+        age: Duration,
+        says: impl Fn(&SiteReport) -> bool,
+    ) -> bool {
         let is_outdated = |report: &SiteReport| {
             let mut all = self.listings().flat_map(|(_, listing)| listing.others(record));
             all.any(|(_, it)| it.standing.cluster_uid == report.standing.cluster_uid && it.time > report.time)
         };
         self.listings().any(|(_, listing)| {
             listing.others(record).any(|(folder, report)| {
-                report.standing.serves
-                    && listing.is_fresh(folder, &record.cluster_uid, SERVING_COUNTS_FOR)
-                    && !is_outdated(report)
+                says(report) && listing.is_fresh(folder, &record.cluster_uid, age) && !is_outdated(report)
             })
         })
     }
@@ -215,7 +218,7 @@ impl Group {
                     && it.notices().next().is_some()
                     && it.notices().all(is_ours)
             }),
-            partner_serves: self.does_another_serve(record),
+            partner_serves: self.does_another_report(record, SERVING_COUNTS_FOR, |it| it.standing.serves),
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use api::PostgresClusterStatus;
 use api::settings::ClusterIdentity;
-use api::site::SiteStatus;
+use api::site::{SiteOrder, SiteStatus};
 use futures::future::join_all;
 use ha::site::Tenure;
 use ha::{Instant, Lsn, Position};
@@ -64,6 +64,12 @@ pub(super) struct Standing {
     pub(super) has_position: bool,
     pub(super) is_switching: bool,
     pub(super) awaits_rescue: bool,
+    /// This standby site is asked to take over. Its notice may follow only hours later.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_promoting: bool,
+    /// `spec.site` was removed at this active site. The last report of a site that has left still says so.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) is_leaving: bool,
     /// What must be equal at both sites, each after its name for users.
     pub(super) profile: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "Outlook::is_empty")]
@@ -109,6 +115,8 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
         ("bootstrap.init.database", settings.init.database.clone()),
         ("the image's version of a collation", collations.to_owned()),
     ];
+    let is_promoting =
+        matches!(settings.site_order, Some(SiteOrder::Promote { epoch, .. }) if epoch == record.epoch.0);
     let standing = Standing {
         site: config.spec.name.clone(),
         cluster_uid: record.cluster_uid.clone(),
@@ -119,6 +127,8 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
         has_position: measured.position.is_some(),
         is_switching: measured.is_switching,
         awaits_rescue: measured.awaits_rescue,
+        is_promoting,
+        is_leaving: settings.site_removal.is_some() && !record.is_standby_site(),
         profile: profile.map(|(name, value)| (name.to_owned(), value)).into(),
         outlook: context.site.facts.borrow().checks.outlook(record.is_standby_site()),
     };

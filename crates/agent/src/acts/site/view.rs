@@ -3,9 +3,10 @@
 use api::site::{SiteOrder, SiteRemoval};
 use api::{Capability, MemberSettings};
 use ha::site::{Departure, SiteRequest, SiteRequestKind, SiteView};
-use ha::{Epoch, Postgres, Record, View};
+use ha::{Epoch, Instant, Postgres, Record, View};
 
-use super::group::{Group, Listing};
+use super::group::{Group, StoreFacts};
+use super::report::TOLERATED_LAG;
 use super::{promotion, restore};
 use crate::acts::context::Context;
 
@@ -23,7 +24,7 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
         name: spec.name.clone(),
         major: u16::try_from(wanted.version).unwrap_or_default(),
         creates_data: spec.creates_data,
-        departure: wanted.site_removal.as_ref().map(|it| departure(it, &facts.group, record)),
+        departure: wanted.site_removal.as_ref().and_then(|it| departure(it, &facts.group, record?)),
         is_supported: wanted.oldest_agent.supports(Capability::Sites),
         request: wanted.site_order.map(request_of),
         group: record.filter(|_| is_same_group).map(|record| facts.group.view(record)).unwrap_or_default(),
@@ -50,14 +51,31 @@ fn request_of(order: SiteOrder) -> SiteRequest {
     SiteRequest { epoch: Epoch(epoch), kind }
 }
 
-/// A listing without this site's notice does not count, because a replaced partner would never read of it.
-fn departure(removal: &SiteRemoval, group: &Group, record: Option<&Record>) -> Departure {
-    let own_notice = record.and_then(Record::start_notice);
-    let counts =
-        |listing: &Listing| !listing.is_partial && listing.notices().any(|it| Some(&it.start) == own_notice);
-    let listed_at = |name: &String| {
-        let (_, listing) = group.listings().find(|(store, _)| *store == name)?;
-        counts(listing).then_some(listing.began)
-    };
-    Departure { remaining_listed_at: removal.remaining_repositories.iter().map(listed_at).collect() }
+/// Suspends the removal while the partner is being promoted, because its notice has yet to come.
+fn departure(removal: &SiteRemoval, group: &Group, record: &Record) -> Option<Departure> {
+    if group.does_another_report(record, TOLERATED_LAG, |report| report.standing.is_promoting) {
+        return None;
+    }
+    let remaining = removal.remaining_repositories.iter().map(|name| group.stores.get(name));
+    // A store that has left the spec is awaited too while it works, so that it gets the last report.
+    let working = group
+        .stores
+        .values()
+        .filter(|it| it.read_at(&record.cluster_uid).is_some() && it.write_error.is_none());
+    let awaited = remaining.chain(working.map(Some));
+    Some(Departure {
+        remaining_listed_at: awaited.map(|store| listed_with_own_files(store?, record)).collect(),
+    })
+}
+
+/// When the store's last listing began, if it shows the files that nobody would write later: the notice that
+/// stops a replaced partner, and the report that warns a partner against a promotion.
+fn listed_with_own_files(store: &StoreFacts, record: &Record) -> Option<Instant> {
+    let listing = store.listing.as_ref().filter(|listing| !listing.is_partial)?;
+    let has_notice = listing.notices().any(|it| Some(&it.start) == record.start_notice());
+    let has_report = listing
+        .reports(record)
+        .any(|(_, it)| it.standing.cluster_uid == record.cluster_uid && it.standing.is_leaving);
+    // A bucket that forbids overwriting must not keep a site in its group for ever.
+    (has_notice && (has_report || store.write_error.is_some())).then_some(listing.began)
 }

@@ -40,8 +40,8 @@ pub(super) fn heeded_site<'a>(ctx: &DecisionContext<'a>) -> Option<&'a SiteView>
 
 /// Whether the stores have answered since the removal. A successor's notice would have stopped this leader.
 ///
-/// A store that stays in the spec is awaited without a limit, because it may hold the only notice, and clients
-/// are served meanwhile. One that has left the spec may be gone for good, so the wait for it ends.
+/// A store that stays in the spec is awaited without a limit, because it may hold the only notice, and
+/// clients are served meanwhile. One that has left the spec may be gone for good, so the wait for it ends.
 fn has_looked_for_successor(ctx: &mut DecisionContext<'_>, facts: &SiteView, departure: &Departure) -> bool {
     let now = ctx.now;
     let since = *ctx.memory.site.departing_since.get_or_insert(now);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::PostgresCluster;
+use api::conditions::types;
 use api::requests::{Request as _, RequestState};
 use api::site::{PromotionStep, SitePromote, SiteRole, SiteStatus, describe_time};
 use kube::ResourceExt as _;
@@ -14,7 +15,7 @@ use crate::connection::Connection;
 use crate::operate::follow::{Progress, StallWatch};
 use crate::operate::requests::{current_epoch, make_way, new_leader, progress, send_and_follow};
 use crate::outcome::Outcome;
-use crate::{cli, terminal};
+use crate::{cli, members, terminal};
 
 /// How long a site that already accepts writes may take to report where its notice is.
 const REPORT_PATIENCE: Duration = Duration::from_secs(30);
@@ -40,6 +41,7 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
     }
     print_briefing(site);
     print_stakes(site, &request);
+    print_limits(&cluster.object);
     if !arguments.confirmed.yes {
         let name = cluster.object.name_any();
         terminal::confirm(&format!("This makes {name} in {} the active site.", cluster.namespace()), &name)?;
@@ -84,6 +86,16 @@ fn print_stakes(site: &SiteStatus, request: &SitePromote) {
         terminal::note("while a repository cannot be read, the promotion is refused without --stop-partner");
     }
     terminal::note("keep clients away from the partner: it accepts writes until it reads of this promotion");
+}
+
+/// Warns of what makes this promotion differ from one with current agents and the manifest's spec.
+fn print_limits(cluster: &PostgresCluster) {
+    if let Some(warning) = cluster.older_agents_warning() {
+        terminal::warn(warning);
+    }
+    if let Some(refusal) = members::condition(cluster, types::SPEC_VALID).filter(|it| it.status == "False") {
+        terminal::warn(&format!("the site keeps its last accepted settings, because: {}", refusal.message));
+    }
 }
 
 #[derive(Default)]

@@ -5,7 +5,8 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::fixture::{Sites, TestSite, execute};
+use super::fixture::{PromoteFlags, Sites, TestSite, execute};
+use crate::test_cluster::until;
 
 /// Writes what the operator does when `site` leaves the spec, and only these repositories stay in it.
 fn remove_site(site: &TestSite, remaining: &[&str]) {
@@ -47,4 +48,26 @@ pub(super) async fn only_the_successor_leaves(sites: &Sites) -> Result<()> {
     let after = east.record().unwrap();
     ensure!(after.history == before.history, "east has led again: {after:?}");
     wait_for_membership(west, true).await
+}
+
+pub(super) async fn departure_awaits_a_promotion(sites: &Sites) -> Result<()> {
+    let Sites { east, west, stores, writer } = sites;
+    writer.stop();
+    sites.start().await?;
+    // Without an electable member, the promotion lasts as long as a slow restore would.
+    west.change_settings(&json!({"members": {"pg-0": {"electable": false}}}));
+    west.request_promotion(PromoteFlags { stop_partner: true, skip_wait: false });
+    until("the report of the promotion", || {
+        let reports: String =
+            stores[0].files("/status.").iter().filter_map(|it| std::fs::read_to_string(it).ok()).collect();
+        reports.contains("isPromoting").then_some(()).ok_or(reports)
+    })
+    .await?;
+
+    remove_site(east, &["a"]);
+    west.wait_for_status("warnings", "PartnerLeft").await?;
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    ensure!(!east.record().unwrap().site.unwrap().has_left, "east has left during the promotion");
+    west.change_settings(&json!({"siteOrder": null}));
+    wait_for_membership(east, true).await
 }

@@ -51,6 +51,15 @@ fn warning(reason: SiteWarningReason, message: Option<&str>) -> Option<SiteWarni
     Some(SiteWarning { reason, message: message?.chars().take(MAX_CHARS).collect() })
 }
 
+fn find_departure(partner: &Standing) -> Option<SiteWarning> {
+    let message = format!(
+        "spec.site was removed at {}, so it MAY NEVER LEARN OF A PROMOTION, and both sites would accept \
+         writes; write spec.site there again, or stop one of the sites yourself",
+        partner.site
+    );
+    warning(SiteWarningReason::PartnerLeft, partner.is_leaving.then_some(message.as_str()))
+}
+
 impl TakeoverChecks {
     pub(super) fn outlook(&self, is_standby: bool) -> Outlook {
         if !is_standby {
@@ -68,6 +77,7 @@ impl TakeoverChecks {
         } else {
             partner.map(|it| it.outlook.warnings.clone()).unwrap_or_default()
         };
+        warnings.extend(partner.and_then(find_departure));
         warnings.append(&mut status.warnings);
         warnings.extend(warning(SiteWarningReason::ShortWalRetention, self.short_retention.as_deref()));
         warnings.truncate(MAX_WARNINGS);
