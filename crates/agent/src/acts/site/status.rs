@@ -2,6 +2,8 @@
 
 mod conflict;
 mod stores;
+#[cfg(test)]
+mod tests;
 
 use std::time::Duration;
 
