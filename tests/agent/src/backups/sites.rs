@@ -51,7 +51,7 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("running-partner", SMALLEST, disaster::running_partner_stops),
         long_test("mistakes", SMALLEST, mistakes::make_no_second_database),
         long_test("idle-requests", Size { members: 3, stores: 1 }, real_stores::idle_pair_lists_little),
-        long_test("failing-writes", SMALLEST, real_stores::failing_writes_delay_no_look),
+        long_test("stalled-writes", SMALLEST, real_stores::stalled_writes_delay_no_look),
         long_test("doubtful-reports", SMALLEST, real_stores::late_or_damaged_report_is_no_silence),
         long_test("namesake", SMALLEST, real_stores::second_cluster_of_a_name_is_a_conflict),
         long_test("early-refusal", TWO_STORES, real_stores::switchover_refuses_before_it_stops),

@@ -2,8 +2,8 @@
 
 mod group_files;
 
-use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt as _;
+use std::fs;
+use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -84,7 +84,7 @@ pub(super) async fn idle_pair_lists_little(sites: &Sites) -> Result<()> {
     expect_resignation(&sites.east, &old[7]).await
 }
 
-pub(super) async fn failing_writes_delay_no_look(sites: &Sites) -> Result<()> {
+pub(super) async fn stalled_writes_delay_no_look(sites: &Sites) -> Result<()> {
     let east = &sites.east;
     let store = &sites.stores[0];
     sites.writer.stop();
@@ -94,17 +94,14 @@ pub(super) async fn failing_writes_delay_no_look(sites: &Sites) -> Result<()> {
     let own = PlantedFolder::new(store, "east", "east")?;
     let successor = PlantedFolder::new(store, "west", "east")?;
 
-    // The store answers with an internal error, which pgBackRest retries as it does throttling.
-    fs::set_permissions(&own.files, Permissions::from_mode(0o555))?;
-    let outcome = async {
-        east.wait_for_status("message", "repository a: ").await?;
-        // The next write must be under way.
-        sleep(Duration::from_secs(8)).await;
-        expect_resignation(east, &successor).await
-    };
-    let outcome = outcome.await;
-    fs::set_permissions(&own.files, Permissions::from_mode(0o755))?;
-    outcome
+    // Only writes fetch this file. The store hangs on a pipe, so they stall as they do when throttled.
+    let info = own.files.with_file_name("archive.info");
+    fs::remove_file(&info)?;
+    ensure!(Command::new("mkfifo").arg(&info).status()?.success(), "the pipe was not made");
+    // The next report is due within 15 s.
+    sleep(Duration::from_secs(17)).await;
+    expect_resignation(east, &successor).await?;
+    east.wait_for_status("message", "repository a: it does not answer").await
 }
 
 pub(super) async fn late_or_damaged_report_is_no_silence(sites: &Sites) -> Result<()> {
