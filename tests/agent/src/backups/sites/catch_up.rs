@@ -174,7 +174,7 @@ pub(super) async fn unread_store_refuses_a_plain_promotion(sites: &Sites) -> Res
     let answer = west.record().and_then(|record| record.site?.answer).context("no answer")?;
     ensure!(west.is_standby() && answer.has_unread_store, "{answer:?}");
 
-    stores[1].hang();
+    stores[1].seen_from(west).hang();
     let began = Instant::now();
     west.promote().await?;
     println!("promoted with silent stores in {:.1?}", began.elapsed());
