@@ -151,6 +151,13 @@ impl CatchUp {
 }
 
 impl Promise {
+    /// Whether the WAL behind a damaged record keeps this copy from joining `source`, although its readable
+    /// part may end before the fork. No feed begins then, so a promotion must not wait for one.
+    pub fn is_stranded_by_damage(&self, source: &StartNotice) -> bool {
+        let damaged = self.tenure().zip(self.damaged_wal_end);
+        damaged.is_some_and(|(own, end)| *own != source.tenure && !source.continues(own, end))
+    }
+
     /// The tenure whose archive a promotion catches up with: the record's, or the copy's own if the partner
     /// has gone on to another major version.
     pub fn promotion_source<'a>(&'a self, record: &'a Record) -> Option<&'a StartNotice> {

@@ -32,8 +32,6 @@ pub(super) fn view(context: &Context, facts: &SiteFacts) -> Option<CatchUp> {
         Some(_) if awaits_switch(context, facts.feed) => OwnCopy::Unmeasured,
         Some(end) => OwnCopy::Ends(end),
     };
-    // After the partner's upgrade, only the tenure that was upgraded is still fed.
-    let is_upgraded = context.protocol.last_known_record()?.start_notice() != Some(&surveys.question.source);
     let comparison = Comparison {
         surveys,
         copy,
@@ -41,7 +39,7 @@ pub(super) fn view(context: &Context, facts: &SiteFacts) -> Option<CatchUp> {
         failed: &facts.failed_backups,
         is_stalled: facts.is_replay_stalled,
         is_lost: facts.feed == Feed::Lost,
-        may_be_fed: !is_upgraded || promise.fed_tenure().is_some(),
+        may_be_fed: restore::may_be_fed(context, &surveys.question.source),
     };
     Some(CatchUp {
         since,

@@ -46,12 +46,22 @@ pub(super) fn copy_end(context: &Context, facts: &SiteFacts) -> Option<CopyEnd> 
     Some(CopyEnd { tenure, end, size })
 }
 
+/// Returns false if the copy gets no WAL of `source` even if its end fits. Then any backup may lead further.
+pub(super) fn may_be_fed(context: &Context, source: &StartNotice) -> bool {
+    let promise = context.promise.get();
+    // After the partner's upgrade, only the tenure that was upgraded is still fed.
+    let is_upgraded =
+        context.protocol.last_known_record().is_some_and(|it| it.start_notice() != Some(source));
+    (!is_upgraded || promise.fed_tenure().is_some()) && !promise.is_stranded_by_damage(source)
+}
+
 /// The backup that a restore would take now. A member without a copy has nothing to lose, and never gives up.
 fn choose_backup(context: &Context, facts: &SiteFacts) -> Option<ChosenBackup> {
     let surveys = facts.surveys.as_ref()?;
     // Any backup replaces a copy that is merely damaged.
     let is_stuck = facts.feed == Feed::Lost || surveys.question.requested_at.is_some();
-    let stuck = copy_end(context, facts).filter(|_| is_stuck);
+    let stuck =
+        copy_end(context, facts).filter(|_| is_stuck && may_be_fed(context, &surveys.question.source));
     let choice = BackupChoice { surveys, failed: &facts.failed_backups, stuck: stuck.as_ref() };
     if context.promise.get().has_whole_copy() { choice.promising(clock::now()) } else { choice.best() }
 }

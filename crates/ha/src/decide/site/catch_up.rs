@@ -204,13 +204,16 @@ pub(super) fn is_able(ctx: &DecisionContext<'_>, said: &Announcement) -> bool {
     ctx.may_lead(&said.member.name) && !said.terminating && !said.volume.is_disabled()
 }
 
+/// The peers that work on the promotion. One with damaged WAL counts, because its restore mends that.
 fn peers_with_news<'a>(
     ctx: &'a DecisionContext<'a>,
 ) -> impl Iterator<Item = (&'a Announcement, &'a CatchUpNews)> {
     let heard = ctx.view.peers.values().filter(move |peer| ctx.now.since(peer.heard_at) <= NEWS_LIFETIME);
     heard
         .map(|peer| &peer.announcement)
-        .filter(move |said| said.record_epoch == ctx.epoch() && is_able(ctx, said))
+        .filter(move |said| {
+            said.record_epoch == ctx.epoch() && ctx.may_lead(&said.member.name) && !said.terminating
+        })
         .filter_map(|said| Some((said, said.site.catch_up.as_deref()?)))
 }
 

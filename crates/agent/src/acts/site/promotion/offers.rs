@@ -54,7 +54,7 @@ impl Comparison<'_> {
             _ if self.is_stalled => return StoreOffer::OutOfReach,
             OwnCopy::Unmeasured => return StoreOffer::Wal,
             OwnCopy::Ends(copy) if self.may_get_wal(copy) => return StoreOffer::Wal,
-            OwnCopy::Ends(copy) => Some(copy),
+            OwnCopy::Ends(copy) => self.may_be_fed.then_some(copy),
             OwnCopy::Missing => None,
         };
         let choice = BackupChoice { surveys: self.surveys, failed: self.failed, stuck };
