@@ -85,6 +85,7 @@ pub(crate) fn site_news(view: &View, orders: &SiteOrders) -> SiteNews {
     let catch_up = orders.catch_up.zip(surveys).filter(|(order, found)| order.since == found.since);
     SiteNews {
         tenure: view.promise.tenure().cloned(),
+        forks_ahead: rank::forks_ahead(view),
         state: orders.state,
         catch_up: catch_up.map(|(order, found)| Box::new(found.news(order.step))),
         replaced_by: replaced_by.cloned(),

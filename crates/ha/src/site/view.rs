@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::{
-    CatchUp, CatchUpNews, CatchUpOrder, Notices, Rescued, SiteRefusal, Staging, StartNotice, Tenure,
+    Ancestor, CatchUp, CatchUpNews, CatchUpOrder, Notices, Rescued, SiteRefusal, Staging, StartNotice, Tenure,
 };
 use crate::{Epoch, Instant, Position, ServerActionKind, Timeline};
 
@@ -117,6 +117,9 @@ pub struct SiteNews {
     /// The tenure that all positions in the announcement belong to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tenure: Option<Tenure>,
+    /// The ancestors of that tenure whose forks replay has not passed. The first wrote the last WAL.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub forks_ahead: Vec<Ancestor>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub state: Option<CopyState>,
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -88,8 +88,7 @@ fn has_turn(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     // The worst copy goes first, and the best only when a restored one has reached it. A restore may have had
     // to take an old backup.
     let mine = rank::own(ctx, standby);
-    let is_as_good =
-        |said: &&Announcement| ctx.view.volume.fault.is_some() || rank::of_peer(ctx, said) >= mine;
+    let is_as_good = |said: &&Announcement| rank::of_peer(ctx, said) >= mine;
     let goes_first = |said: &Announcement| {
         said.condition == Condition::Cloning
             || said.volume.unusable

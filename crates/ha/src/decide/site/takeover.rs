@@ -96,12 +96,12 @@ fn has_listed_again(ctx: &mut DecisionContext<'_>, facts: &SiteView, since: Inst
 fn awaits_peers(ctx: &mut DecisionContext<'_>, end: Position, since: Instant) -> bool {
     let settings = &ctx.view.settings;
     let tenure = ctx.view.promise.tenure();
-    let mine = rank::at(ctx, tenure, end);
+    let mine = rank::own_at(ctx, end);
     let preference =
         |name: &MemberName| (!settings.is_leaving(name), settings.priority(name), Reverse(name.clone()));
     let patience_for = |said: &Announcement| {
         let report = said.report.as_ref().filter(|it| it.sealed_below > ctx.epoch());
-        match report.map(|report| rank::at(ctx, said.site.tenure.as_ref(), report.position)) {
+        match report.map(|report| rank::of_peer_at(ctx, said, report.position)) {
             Some(theirs) if theirs > mine => Some(WAIT_FOR_BETTER),
             Some(theirs) => (theirs == mine && preference(&said.member.name) > preference(&ctx.me().name))
                 .then_some(WAIT_FOR_SEALS),
