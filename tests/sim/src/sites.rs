@@ -81,7 +81,9 @@ pub fn main(arguments: impl Iterator<Item = String>) -> Result<()> {
     for outcome in run_all(Rules::default()) {
         match outcome {
             Ok(counts) => {
-                counts.into_iter().for_each(|(what, count)| *total.entry(what).or_default() += count)
+                for (what, count) in counts {
+                    *total.entry(what).or_default() += count;
+                }
             }
             Err(why) => failures.push(why),
         }

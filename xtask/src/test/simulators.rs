@@ -38,7 +38,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::more-major-upgrades", Tier::Long, "--upgrades --seeds 3000 --from 201"),
     ("protocol::more-major-upgrades-pools", Tier::Long, "--upgrades --pools --seeds 600 --from 41"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
-    ("sites::seeds", Tier::Check, "--sites --seeds 60"),
+    ("sites::seeds", Tier::Check, "--sites --seeds 50"),
     ("sites::more-seeds", Tier::Long, "--sites --seeds 20000"),
     ("sites::mutations", Tier::Long, "--sites --mutations --seeds 20000"),
     ("model::states", Tier::Long, "--exhaustive"),

@@ -16,10 +16,8 @@ use ha::site::Preparation;
 use super::stores::Link;
 use super::world::Pair;
 
-/// For how long the agent asks again for a file that cannot be read.
-const RETRY_PERIOD: Duration = Duration::from_secs(10);
-/// After this time without an answer, the agent gives up a request.
-const SILENCE: Duration = Duration::from_secs(30);
+/// For how long the agent waits for a store that is silent, or asks again after errors.
+const RETRY_PERIOD: Duration = Duration::from_secs(30);
 
 /// What an agent's tasks know. A restart loses it.
 #[derive(Default)]
@@ -34,7 +32,7 @@ pub(super) struct Tasks {
 
 /// Whether the agent has given up a store that has not answered for this long.
 fn gives_up(link: Link, waited: Duration) -> bool {
-    !link.is_up() && waited >= if link == Link::Silent { SILENCE } else { RETRY_PERIOD }
+    !link.is_up() && waited >= RETRY_PERIOD
 }
 
 impl Pair {

@@ -20,9 +20,10 @@ impl Pair {
     pub(super) fn run_drill(&mut self) -> Result<()> {
         let standby = usize::from(self.sites[1].record.is_standby_site());
         self.heal();
-        match self.dice.between(0, 5) {
+        match self.dice.between(0, 6) {
             0 if self.stores.len() > 1 => self.heal_gap_without_one_store(standby)?,
             1 if self.stores.len() > 1 => self.promote_in_split_regions(standby)?,
+            2 => self.lose_successor_without_backup(standby)?,
             _ => self.lose_active_site(standby)?,
         }
         self.heal();
@@ -30,6 +31,7 @@ impl Pair {
     }
 
     fn heal(&mut self) {
+        self.makes_backups = true;
         self.stores.iter_mut().for_each(|it| it.heals_at = [self.now; 2]);
         (0..2).for_each(|s| self.start_site(s));
     }
@@ -114,7 +116,22 @@ impl Pair {
         Ok(())
     }
 
-    /// Asks for a promotion, which must be answered although the stores stay as they are.
+    /// The replaced site's copies are stranded, and only its own old backups lead to the successor's WAL.
+    fn lose_successor_without_backup(&mut self, successor: usize) -> Result<()> {
+        let replaced = 1 - successor;
+        self.makes_backups = false;
+        self.run_for(15)?;
+        self.promote(successor, SiteRequestKind::PromoteAndStopPartner)?;
+        self.run_until(30, |pair| pair.sites[replaced].record.is_standby_site())?;
+        let lifetime = self.dice.between(0, 5);
+        self.run_for(lifetime)?;
+        self.inject(Fault::SiteDown, successor, 0, NEVER);
+        (0..self.stores.len()).for_each(|store| self.set_link(store, replaced, Link::Slow, NEVER));
+        self.judge.count("successors lost before their first backup");
+        self.promote(replaced, SiteRequestKind::PromoteAndStopPartner)
+    }
+
+    /// Asks for a promotion, which must be answered although no store recovers.
     fn promote(&mut self, s: usize, kind: SiteRequestKind) -> Result<()> {
         if !self.sites[s].record.is_standby_site() {
             return Ok(());
@@ -131,6 +148,10 @@ impl Pair {
             self.trace(s, 0, format_args!("USER: skips the wait"));
             self.sites[s].manifest.skips_wait = true;
             ensure!(self.run_until(SECONDS_TO_SKIP, has_ended)?, "a promotion waits despite skipWait");
+        } else if self.dice.permille(250) {
+            let lifetime = self.dice.between(0, 30);
+            self.run_until(lifetime, has_ended)?;
+            (0..self.stores.len()).for_each(|store| self.set_link(store, s, Link::Silent, NEVER));
         }
         ensure!(self.run_until(1500, has_ended)?, "a promotion does not end: {}", self.explain());
         Ok(())

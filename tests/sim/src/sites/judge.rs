@@ -184,6 +184,21 @@ impl Judge {
         Ok(())
     }
 
+    /// Call this before member `m` of site `s` restores over its copy.
+    pub(super) fn observe_discard(
+        &mut self,
+        site: &SimulatedSite,
+        s: usize,
+        m: usize,
+        now: Instant,
+    ) -> Result<()> {
+        if let Some(promotion) = self.promotions[s].as_mut().filter(|_| !site.members[m].knows_of_promotion())
+        {
+            promotion.excuse_copy(m);
+        }
+        promotion::check_copy_is_spare(site, m, now)
+    }
+
     pub(super) fn observe_requests(&mut self, sites: &[SimulatedSite], stores: &[SharedStore], now: Instant) {
         for (s, site) in sites.iter().enumerate() {
             let pending = &mut self.promotions[s];
@@ -213,6 +228,9 @@ impl Judge {
         let members = || sites.iter().flat_map(|site| &site.members);
         let serving: Vec<_> = members().filter(|it| it.serves()).collect();
         let [primary] = serving[..] else { return false };
+        if !sites.iter().any(|it| it.record.is_standby_site()) {
+            return false;
+        }
         self.awaited = self.awaited.filter(|it| primary.log.has(*it)).or(primary.commit);
         self.awaited.is_some_and(|awaited| members().all(|it| it.log.has(awaited)))
     }

@@ -85,6 +85,11 @@ impl SiteLog {
         self.at(mark.lsn).is_some_and(|it| it.id == mark.id)
     }
 
+    /// Whether `other` has all of this log, and more.
+    pub(super) fn is_behind(&self, other: &Self) -> bool {
+        self.0.len() < other.0.len() && other.has(self.mark())
+    }
+
     pub(super) fn passes(&self, end: Position) -> bool {
         self.at(end.lsn).is_some_and(|it| it.position == end)
     }

@@ -26,6 +26,7 @@ pub(super) struct SiteMember {
     pub(super) lacks_site: bool,
     /// What the remaining stores held when it learnt that `spec.site` is removed. Only the checks read this.
     pub(super) notices_at_removal: Vec<Notices>,
+    pub(super) lost_wal_at: Option<Instant>,
     pub(super) down_until: Instant,
     pub(super) cut_until: Instant,
     pub(super) without_api_until: Instant,
@@ -74,6 +75,7 @@ impl SiteMember {
             tasks: Tasks::default(),
             volume: Volume::default(),
             lacks_site: false,
+            lost_wal_at: None,
             notices_at_removal: Vec::new(),
             down_until: Instant(0),
             cut_until: Instant(0),

@@ -71,6 +71,13 @@ pub(super) struct Point {
     pub(super) end: Position,
 }
 
+impl Point {
+    /// Assigns `end` to the tenure that wrote it: that of `start`, or an ancestor.
+    pub(super) fn in_wal_of(start: &StartNotice, end: Position) -> Self {
+        Self { tenure: owner_at(start, Lsn(end.lsn.0.saturating_sub(1))).clone(), end }
+    }
+}
+
 impl Link {
     pub(super) fn is_up(self) -> bool {
         !matches!(self, Self::Silent | Self::Refuses)
@@ -170,12 +177,12 @@ impl SharedStore {
     /// The backups of the tenure, and those of its ancestors from before their forks.
     pub(super) fn backups<'a>(&'a self, start: &'a StartNotice) -> impl Iterator<Item = &'a Backup> {
         self.lineage(start).flat_map(|(_, directory, fork)| {
-            directory.backups.iter().filter(move |it| fork.is_none_or(|fork| it.log.end() <= fork))
+            directory.backups.iter().filter(move |it| fork.is_none_or(|fork| it.log.end() < fork))
         })
     }
 }
 
 /// The tenure whose directory has the segment at `lsn`.
-pub(super) fn owner_at(start: &StartNotice, lsn: Lsn) -> &Tenure {
+fn owner_at(start: &StartNotice, lsn: Lsn) -> &Tenure {
     start.ancestors.iter().find(|it| lsn < it.fork.lsn).map_or(&start.tenure, |it| &it.tenure)
 }

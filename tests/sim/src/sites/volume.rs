@@ -89,6 +89,7 @@ impl Pair {
             return;
         }
         self.judge.observe_lost_wal(s, member);
+        member.lost_wal_at = Some(self.now);
         member.view.promise.damaged_wal_end = member.view.promise.damaged_wal_end.max(Some(end));
         member.log = readable;
         member.stop(false);
@@ -109,6 +110,7 @@ impl Pair {
             return;
         }
         self.judge.observe_lost_wal(s, member);
+        member.lost_wal_at = Some(self.now);
         member.crash(member.down_until.max(Instant(self.now.0 + SECOND)), self.rules);
         member.view.promise = snapshot.promise;
         member.log = snapshot.log;

@@ -37,6 +37,7 @@ pub(super) struct Pair {
     pub(super) retention: Option<usize>,
     /// How many answers of a store a restore takes.
     pub(super) backup_size: u64,
+    pub(super) makes_backups: bool,
     /// When the random faults end.
     pub(super) calm_at: Instant,
     is_traced: bool,
@@ -79,6 +80,7 @@ impl Pair {
             allows_loss: dice.permille(600),
             retention: [None, Some(1), Some(2)][dice.index(3)],
             backup_size: [1, 2, 5, 20][dice.index(4)],
+            makes_backups: true,
             calm_at: Instant(0),
             dice,
             rules,

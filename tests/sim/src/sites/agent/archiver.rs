@@ -22,7 +22,9 @@ impl Pair {
                 directory.given_up = directory.given_up.max(Some(member.log.end()));
             } else if store.links[s].takes_wal() && Some(member.log.end()) > directory.given_up {
                 directory.push(&member.log, start);
-                if self.dice.permille(if directory.has_backup_for(&member.log) { 80 } else { 800 }) {
+                if self.makes_backups
+                    && self.dice.permille(if directory.has_backup_for(&member.log) { 80 } else { 800 })
+                {
                     let log = Rc::new(member.log.clone());
                     directory.backups.push(Backup { log, is_damaged: false });
                     if let Some(kept) = retention {

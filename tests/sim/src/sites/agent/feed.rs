@@ -7,8 +7,8 @@ use anyhow::Result;
 use ha::site::{Feed, StartNotice};
 use ha::{Instant, Postgres};
 
+use super::RETRY_PERIOD;
 use super::surveys::Surveys;
-use super::{RETRY_PERIOD, gives_up};
 use crate::sites::log::{SiteLog, TimelineHistory};
 use crate::sites::stores::{Link, SharedStore};
 use crate::sites::world::Pair;
@@ -42,9 +42,9 @@ impl FeedProgress {
         }
     }
 
-    fn note_failure(&mut self, store: usize, now: Instant, is_final: impl Fn(Duration) -> bool) {
+    fn note_failure(&mut self, store: usize, now: Instant) {
         let search = self.searches.entry(store).or_default();
-        if is_final(now.since(*search.failing_since.get_or_insert(now))) {
+        if now.since(*search.failing_since.get_or_insert(now)) >= RETRY_PERIOD {
             search.settled_at = Some(now);
         }
     }
@@ -71,7 +71,7 @@ impl FeedProgress {
             self.gap_seen_at.get_or_insert(now);
         }
         if segment.is_some() {
-            self.note_failure(index, now, |waited| waited >= RETRY_PERIOD);
+            self.note_failure(index, now);
         } else {
             self.searches.insert(index, Search { failing_since: None, settled_at: Some(now) });
         }
@@ -114,7 +114,7 @@ impl Pair {
                     }
                 }
             } else if !link.is_up() {
-                fed.note_failure(index, self.now, |waited| gives_up(link, waited));
+                fed.note_failure(index, self.now);
             }
         }
         if notices.end.is_some_and(|it| it.end.lsn == member.log.next_lsn())

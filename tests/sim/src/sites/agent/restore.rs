@@ -10,7 +10,7 @@ use super::gives_up;
 use super::surveys::passes;
 use crate::sites::log::{SiteLog, TimelineHistory};
 use crate::sites::member::SiteMember;
-use crate::sites::stores::{Backup, Link, Point, SharedStore, owner_at};
+use crate::sites::stores::{Backup, Link, Point, SharedStore};
 use crate::sites::world::Pair;
 
 /// After this many failures, a backup neither holds up a promotion nor costs a member its copy.
@@ -38,6 +38,8 @@ struct Download {
     beside: Option<Point>,
     answers_left: u64,
     heard_at: Instant,
+    /// An error ends the attempt, whereas a silent store is asked again.
+    was_refused: bool,
 }
 
 impl ChosenBackup {
@@ -54,7 +56,7 @@ impl Download {
             return Ok(None);
         }
         let mut log = SiteLog::clone(&backup.log);
-        let reached = |end: Position| Point { tenure: owner_at(source, end.lsn).clone(), end };
+        let reached = |end: Position| Point::in_wal_of(source, end);
         while self.beside.as_ref().is_some_and(|copy| !passes(&reached(log.end()), copy, source)) {
             let reachable = stores.iter().filter(|it| it.links[s].is_up());
             let mut found = reachable.filter_map(|it| it.segment(source, history, log.next_lsn()));
@@ -71,11 +73,12 @@ impl SiteMember {
         let surveys = self.tasks.surveys.as_ref()?;
         let history = surveys.history()?;
         let is_stuck = self.view.site.as_ref()?.feed == Feed::Lost || surveys.requested_at.is_some();
+        let is_stuck = is_stuck && !self.view.promise.is_stranded_by_damage(&surveys.source);
         let gap =
             self.measured_copy().filter(|copy| is_stuck && surveys.continues(copy)).map(|it| it.end.lsn);
         let failures = |store, backup: &Backup| {
-            let all = self.tasks.restores.failures.iter();
-            all.filter(|(of, end)| *of == store && end.is_none_or(|end| end == backup.log.end())).count()
+            let count = |end| self.tasks.restores.failures.iter().filter(|it| **it == (store, end)).count();
+            count(None).max(count(Some(backup.log.end())))
         };
         let (store, backup) = (0..)
             .zip(&surveys.stores)
@@ -121,7 +124,13 @@ impl Pair {
     fn begin_download(&mut self, s: usize, m: usize, chosen: ChosenBackup, beside: Option<Point>) {
         self.trace(s, m, format_args!("downloads {} from store {}", chosen.backup.log.end(), chosen.store));
         self.judge.promotions[s].iter_mut().for_each(|it| it.has_begun_restore = true);
-        let download = Download { chosen, beside, answers_left: self.backup_size, heard_at: self.now };
+        let download = Download {
+            chosen,
+            beside,
+            answers_left: self.backup_size,
+            heard_at: self.now,
+            was_refused: false,
+        };
         self.sites[s].members[m].tasks.restores.running = Some(download);
     }
 
@@ -134,9 +143,7 @@ impl Pair {
         let chosen = self.sites[s].members[m].choose_backup().filter(|it| it.source == *start);
         let Some(chosen) = chosen.filter(|_| self.still_follows(s, m, start)) else { return Ok(()) };
         self.judge.observe_restore(&self.sites, &self.stores, s, m)?;
-        if let Some(promotion) = &self.judge.promotions[s] {
-            promotion.check_copy_is_spare(&self.sites[s], m)?;
-        }
+        self.judge.observe_discard(&self.sites[s], s, m, self.now)?;
         let member = &mut self.sites[s].members[m];
         member.take_staged();
         member.stop(false);
@@ -176,7 +183,9 @@ impl Pair {
             download.answers_left -= 1;
             download.heard_at = self.now;
         }
-        let has_failed = gives_up(link, self.now.since(download.heard_at));
+        download.was_refused |= link == Link::Refuses;
+        let has_failed =
+            gives_up(link, self.now.since(download.heard_at)) || (download.was_refused && link.is_up());
         let Some(download) = restores.running.take_if(|it| has_failed || it.answers_left == 0) else {
             return Ok(());
         };
@@ -187,7 +196,7 @@ impl Pair {
             }
             Some(log) => member.adopt_copy(download.chosen.source, log),
             None => {
-                let backup = (link != Link::Silent).then(|| download.chosen.backup.log.end());
+                let backup = link.is_up().then(|| download.chosen.backup.log.end());
                 restores.failures.push((download.chosen.store, backup));
                 member.break_off_restore();
             }

@@ -65,7 +65,7 @@ pub(super) fn passes(archived: &Point, copy: &Point, source: &StartNotice) -> bo
 }
 
 impl Pair {
-    /// A promotion asks each store once, which fixes its goal. A member that needs a backup asks again.
+    /// A promotion asks once where each archive ends, which fixes its goal. Backups are listed repeatedly.
     pub(super) fn survey(&mut self, s: usize, m: usize) {
         let now = self.now;
         let SiteMember { view, orders, tasks, .. } = &mut self.sites[s].members[m];
@@ -83,23 +83,24 @@ impl Pair {
         });
         for (survey, store) in surveys.stores.iter_mut().zip(&self.stores) {
             let answers = store.links[s].answers(now, &mut self.dice);
-            let has_ended = survey.stage == SurveyStage::Ended;
-            let repeats = requested_at.is_none() || (has_ended && !view.promise.has_whole_copy());
-            match if repeats { SurveyStage::ReadsContents } else { survey.stage } {
-                SurveyStage::ReadsExtent if answers => {
+            let before = survey.stage;
+            if before == SurveyStage::ReadsExtent && requested_at.is_some() {
+                if answers {
                     survey.extent = store.extent(source);
                     survey.stage = SurveyStage::ReadsContents;
                 }
-                SurveyStage::ReadsContents
-                    if answers || gives_up(store.links[s], now.since(survey.heard_at)) =>
-                {
-                    survey.history = store.history(source).filter(|_| answers).cloned();
-                    survey.backups = store.backups(source).filter(|_| answers).cloned().collect();
-                    survey.stage = SurveyStage::Ended;
-                }
-                _ => continue,
+            } else if answers {
+                survey.history = store.history(source).cloned();
+                survey.backups = store.backups(source).cloned().collect();
+                survey.stage = SurveyStage::Ended;
+            } else if gives_up(store.links[s], now.since(survey.heard_at)) {
+                // During a promotion, a failed listing takes nothing back.
+                survey.backups.retain(|_| requested_at.is_some());
+                survey.stage = SurveyStage::Ended;
             }
-            survey.heard_at = now;
+            if survey.stage != before {
+                survey.heard_at = now;
+            }
         }
     }
 }
@@ -160,6 +161,7 @@ impl SiteMember {
             surveys.holds_more(survey, Some(copy)) && !(survey.stage == SurveyStage::Ended && has_searched)
         };
         belongs_to(copy, &surveys.source)
+            && !self.view.promise.is_stranded_by_damage(&surveys.source)
             && !surveys.history().is_some_and(|it| it.has_abandoned(copy.end))
             && surveys.stores.iter().enumerate().any(may_deliver)
     }

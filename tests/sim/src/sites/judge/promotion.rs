@@ -3,18 +3,19 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
-use ha::site::{SiteAnswer, SiteRefusal, SiteRequestKind, StartNotice};
-use ha::{Epoch, Instant, Postgres};
+use ha::site::{SiteAnswer, SiteRefusal, SiteRequestKind, StartNotice, Tenure};
+use ha::{Epoch, Instant};
 
 use crate::sites::log::SiteLog;
 use crate::sites::member::SiteMember;
-use crate::sites::stores::{Point, SharedStore, owner_at};
+use crate::sites::stores::{Point, SharedStore};
 use crate::sites::world::SimulatedSite;
 
 /// A report this young is still under a minute old when the members act on their listing.
 const FRESH_REPORT: Duration = Duration::from_secs(25);
 /// A takeover may miss a partner that has returned within this time.
 const TIME_TO_NOTICE: Duration = Duration::from_secs(30);
+const ANNOUNCEMENT_LIFETIME: Duration = Duration::from_secs(5);
 
 /// What has happened since a user first asked for a promotion in this epoch.
 #[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
@@ -64,15 +65,9 @@ impl PendingPromotion {
         }
     }
 
-    /// Call this before member `m` restores over its copy. All stores may be lost in the next moment.
-    pub(in crate::sites) fn check_copy_is_spare(&self, site: &SimulatedSite, m: usize) -> Result<()> {
-        let member = &site.members[m];
-        let Some(own) = member.copy().filter(|_| member.knows_of_promotion()) else { return Ok(()) };
-        let others = site.members.iter().filter(|it| it.view.member != member.view.member);
-        let best = others.filter_map(SiteMember::copy).max();
-        let best = best.context("D3: a promotion gives up its last promotable copy")?;
-        ensure!(best >= own || self.has_lost_wal, "D3: a promotion gives up its best copy");
-        Ok(())
+    /// A member that has not heard of the request cannot know that its copy is needed.
+    pub(super) fn excuse_copy(&mut self, m: usize) {
+        self.copies[m] = None;
     }
 
     pub(super) fn check_partner(&self, answer: &SiteAnswer, now: Instant) -> Result<()> {
@@ -129,19 +124,15 @@ impl PendingPromotion {
         !site.members[m].volume.has_room && (self.has_begun_restore || !could_spare_one)
     }
 
-    /// No peer that the winner could hear all along may have had more of the same WAL, and still have it.
+    /// The site may not fall behind a copy that a sound member had at the request, even with `skipWait`.
     fn check_best_copy(&self, site: &SimulatedSite, m: usize) -> Result<()> {
         let winner = &site.members[m];
-        let is_better = |(then, peer): (&Option<SiteLog>, &SiteMember)| {
-            peer.copy() > winner.copy()
-                && matches!(peer.view.postgres, Postgres::Standby(_))
-                && then.as_ref().is_some_and(|it| {
-                    it.has(winner.log.mark()) && it.end() > winner.log.end() && peer.log.has(it.mark())
-                })
-        };
+        let is_judged = self.copies[m].is_some() && !self.has_lost_wal;
+        let better = self.copies.iter().flatten().find(|it| is_judged && winner.log.is_behind(it));
         ensure!(
-            self.copies[m].is_none() || !self.copies.iter().zip(&site.members).any(is_better),
-            "D3: a promotion passes over a better copy"
+            better.is_none(),
+            "D3: a promotion ends at {}, before a copy that the site had",
+            winner.log.end()
         );
         Ok(())
     }
@@ -172,14 +163,35 @@ impl PendingPromotion {
             now.backups(source)
                 .filter(|it| !it.is_damaged && then.backups(source).any(|old| old.log.end() == it.log.end()))
         });
-        // Between two tenures of which neither continues the other, the later one counts as further.
-        let is_in_lineage =
-            copy.tenure == source.tenure || source.ancestors.iter().any(|it| it.tenure == copy.tenure);
         let bases = backups.map(|it| &*it.log).filter(|it| history.contains(it.end())).chain([log]);
         let further = bases.map(replay).filter(|it| !log.has(it.mark())).filter_map(|reached| {
-            let point = Point { tenure: owner_at(source, reached.end().lsn).clone(), end: reached.end() };
-            ((is_in_lineage && reached.has(log.mark())) || point > *copy).then_some(point)
+            let point = Point::in_wal_of(source, reached.end());
+            ((is_known_to(source, &copy.tenure) && reached.has(log.mark())) || point > *copy).then_some(point)
         });
         further.max()
     }
+}
+
+/// Call this before member `m` restores over its copy. All stores may be lost in the next moment.
+pub(super) fn check_copy_is_spare(site: &SimulatedSite, m: usize, now: Instant) -> Result<()> {
+    let member = &site.members[m];
+    // A single member has no other way to follow again.
+    if member.copy().is_none() || (site.members.len() == 1 && !member.knows_of_promotion()) {
+        return Ok(());
+    }
+    let others = || site.members.iter().filter(|it| it.view.member != member.view.member);
+    // The member may act on an announcement from just before such a fault.
+    let is_outdated =
+        |it: &SiteMember| it.lost_wal_at.is_some_and(|at| now.since(at) < ANNOUNCEMENT_LIFETIME);
+    let is_as_good = |it: &SiteMember| it.copy().is_some() && !it.log.is_behind(&member.log);
+    ensure!(
+        others().any(|it| is_as_good(it) || is_outdated(it)),
+        "D3: a site gives up its best promotable copy"
+    );
+    Ok(())
+}
+
+/// A survey compares positions only within these tenures. Otherwise the later tenure counts as further.
+fn is_known_to(start: &StartNotice, tenure: &Tenure) -> bool {
+    start.tenure == *tenure || start.ancestors.iter().any(|it| it.tenure == *tenure)
 }
