@@ -69,7 +69,7 @@ pub(crate) fn amend(observed: &ObservedCluster, all: &mut Vec<WantedCondition>) 
         match all.iter_mut().find(|it| it.type_ == types::SITE_WARNING) {
             Some(others) => others.message = format!("{}; {warning}", others.message),
             None => {
-                all.push(WantedCondition::new(types::SITE_WARNING, true, reasons::AGENT_TOO_OLD, warning))
+                all.push(WantedCondition::new(types::SITE_WARNING, true, reasons::AGENT_TOO_OLD, warning));
             }
         }
     }

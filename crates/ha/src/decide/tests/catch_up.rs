@@ -42,7 +42,7 @@ impl Promotion {
             ..SiteView::default()
         }));
         let mut promotion = Self { view, memory: Memory::default() };
-        promotion.decide_at(0);
+        let _ = promotion.decide_at(0);
         promotion
     }
 
@@ -82,7 +82,7 @@ impl Promotion {
         let seals = self.decide_at(second).actions.contains(&ServerAction::Seal { below: Epoch(2) }.into());
         if seals {
             self.view.promise.sealed_below = Epoch(2);
-            self.decide_at(second);
+            let _ = self.decide_at(second);
         }
         seals
     }
@@ -179,7 +179,7 @@ fn the_partner_is_checked_again_after_a_long_catch_up() {
 fn one_failed_look_does_not_end_a_catch_up() {
     let mut promotion = Promotion::new(SiteRequestKind::Promote, Drained, Backup);
     promotion.facts().group.all_read_at = Some(NOW);
-    promotion.decide_at(1);
+    let _ = promotion.decide_at(1);
     promotion.facts().group.all_read_at = None;
     assert_eq!(promotion.answer_at(100), None);
     promotion.facts().skips_wait = true;
@@ -215,7 +215,7 @@ fn a_stranded_copy_is_not_given_up_for_an_old_backup_in_a_newer_tenure() {
             site.peer().site.tenure = Some(later.tenure);
             site.peer().timeline = Some(peer_end.timeline);
             site.peer().flushed = Some(peer_end.lsn);
-            site.decide_at(0);
+            let _ = site.decide_at(0);
             assert_eq!(site.step_at(10).is_some(), is_given_up, "{is_promoted} {peer_end}");
         }
     }

@@ -40,7 +40,7 @@ pub(super) async fn keep_listing(context: &Context, store: &Repository) {
                 facts.directories.insert(store.name.clone(), DirectoryListing { tenure, names });
             }),
             Err(error) => {
-                tracing::debug!(error = format!("{error:#}"), "the directories could not be listed")
+                tracing::debug!(error = format!("{error:#}"), "the directories could not be listed");
             }
         }
         tokio::time::sleep(INTERVAL).await;

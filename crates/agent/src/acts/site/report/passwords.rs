@@ -128,8 +128,8 @@ fn name_roles(
     let names: Vec<&str> = affected.map(|it| it.resource.as_str()).collect();
     match names.split_at(names.len().min(MAX_NAMED_ROLES)) {
         ([], _) => None,
-        (named, []) => Some(named.join(", ")),
-        (named, others) => Some(format!("{} and {} more", named.join(", "), others.len())),
+        (shown, []) => Some(shown.join(", ")),
+        (shown, others) => Some(format!("{} and {} more", shown.join(", "), others.len())),
     }
 }
 

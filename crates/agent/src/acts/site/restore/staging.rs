@@ -175,8 +175,8 @@ pub(crate) async fn install(context: &Context) -> anyhow::Result<()> {
 
     stop_postgres(context, StopMode::Immediate).await?;
     let file = marker(&context.server.layout);
-    let content = serde_json::to_vec(&source)?;
-    run_in_order(move || durable::write(&file, &content, 0o600)).await??;
+    let notice = serde_json::to_vec(&source)?;
+    run_in_order(move || durable::write(&file, &notice, 0o600)).await??;
     context.promise.update(|promise| promise.rewinding = true).await?;
     complete_exchange(context, *source).await
 }
