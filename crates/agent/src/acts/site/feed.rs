@@ -47,7 +47,8 @@ pub(crate) async fn without_feed<T>(
         let wal = wal.clone();
         run_in_order(move || fed_files::settle_switch(&wal)).await??;
     }
-    // A takeover waits for the forks, and so reports the time that replay has reached by the end of this seal.
+    // A takeover waits for the forks, and so reports the time that replay has reached by the end of this
+    // seal.
     context.site.facts.send_if_modified(|facts| facts.forks.take().is_some());
     measuring.await?;
     Box::pin(promotion::note_replayed_time(context)).await;

@@ -113,7 +113,8 @@ fn waits_for_server(context: &Context) -> bool {
     context.promise.get().has_whole_copy() && (orders.state.is_none() || (should_fetch && !is_fetching))
 }
 
-/// Notes for a pending promotion which time the copy has reached. A server that does not answer changes nothing.
+/// Notes for a pending promotion which time the copy has reached. A server that does not answer changes
+/// nothing.
 pub(super) async fn note_replayed_time(context: &Context) {
     if context.site.duties.borrow().orders.catch_up.is_none() {
         return;

@@ -17,7 +17,8 @@ pub(crate) struct ReadAhead {
     repository: PgBackRest,
     data: PathBuf,
     size: SegmentSize,
-    /// Holds the segments until they are asked for. It lies within `data`, and so is removed with a failed copy.
+    /// Holds the segments until they are asked for. It lies within `data`, and so is removed with a failed
+    /// copy.
     directory: PathBuf,
     fetches: Transfers<String, Result<bool, backup::Error>>,
 }
@@ -153,8 +154,8 @@ mod tests {
 
     use super::*;
 
-    /// Copies a file of the directory `archive` beside it, as `archive-get` does. Segment 2 arrives only after
-    /// segment 3 was asked for, so fetching one at a time never ends.
+    /// Copies a file of the directory `archive` beside it, as `archive-get` does. Segment 2 arrives only
+    /// after segment 3 was asked for, so fetching one at a time never ends.
     const PGBACKREST: &str = r#"#!/bin/sh
 PATH=/usr/bin:/bin; cd "$(dirname "$0")"; shift $(($# - 3)); touch "asked-${1##*0}"
 for _ in $(seq 300); do [ "${1##*0}" = 2 ] && [ ! -e asked-3 ] && sleep 0.1; done

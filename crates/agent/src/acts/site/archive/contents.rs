@@ -122,7 +122,8 @@ pub(crate) fn last_backup_in<'a>(
     intact_backups(info, limit).find(|(_, end)| history.contains(*end))
 }
 
-/// The store's newest history of the tenure, or else that of its fork. `None` unless it is newer than `known`.
+/// The store's newest history of the tenure, or else that of its fork. `None` unless it is newer than
+/// `known`.
 pub(crate) async fn read_history(
     root: &PgBackRest,
     start: &StartNotice,

@@ -17,7 +17,8 @@ const RETRY_PAUSE: Duration = Duration::from_secs(2);
 pub(crate) struct Silent;
 
 /// Runs `work` for as long as the store answers a small request beside it, or the local directory `into`
-/// changes its size. A fixed timeout would give up a slow store, and pgBackRest retries a lost one for minutes.
+/// changes its size. A fixed timeout would give up a slow store, and pgBackRest retries a lost one for
+/// minutes.
 pub(crate) async fn unless_silent<T>(
     store: &PgBackRest,
     into: Option<&Path>,

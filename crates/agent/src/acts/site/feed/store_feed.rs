@@ -89,7 +89,8 @@ impl<'a> StoreFeed<'a> {
         if self.hurries() { HURRIED_INTERVAL } else { self.feeder.config.spec.archive_timeout.as_std() }
     }
 
-    /// Waits while replay is far behind, and while another store delivers briskly, because downloads cost money.
+    /// Waits while replay is far behind, and while another store delivers briskly, because downloads cost
+    /// money.
     async fn wait_for_turn(&self) {
         let feeder = self.feeder;
         let mut supplier = feeder.supplier.subscribe();

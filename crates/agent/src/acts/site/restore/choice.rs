@@ -68,7 +68,8 @@ impl FailedBackups {
         self.0.clear();
     }
 
-    /// An attempt that got further than all before it counts as the first, so a long restore outlasts hiccups.
+    /// An attempt that got further than all before it counts as the first, so a long restore outlasts
+    /// hiccups.
     pub(crate) fn note(&mut self, store: &str, label: Option<&str>, copied: u64, now: Instant) {
         let failures = self.0.entry((store.to_owned(), label.map(str::to_owned))).or_default();
         let count = if copied > failures.copied { 1 } else { failures.count.saturating_add(1) };

@@ -39,7 +39,8 @@ pub(super) struct Download<'a> {
     pub(super) chosen: &'a ChosenBackup,
     pub(super) into: PathBuf,
     pub(super) progress: &'a ActProgress,
-    /// The download includes the WAL up to beyond this copy, so that losing the stores cannot set the site back.
+    /// The download includes the WAL up to beyond this copy, so that losing the stores cannot set the site
+    /// back.
     pub(super) must_pass: Option<&'a CopyEnd>,
 }
 

@@ -1,8 +1,8 @@
 //! Restores a backup beside the data directory, so that a promotion can still fall back on that.
 //!
-//! The exchange writes a marker, sets `rewinding`, replaces the directory, clears `rewinding`, and removes the
-//! marker. So whenever both exist, the new copy is whole under one of the two names, and an agent that has
-//! crashed completes the exchange without any store.
+//! The exchange writes a marker, sets `rewinding`, replaces the directory, clears `rewinding`, and removes
+//! the marker. So whenever both exist, the new copy is whole under one of the two names, and an agent that
+//! has crashed completes the exchange without any store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -203,7 +203,8 @@ pub(super) async fn complete_exchange(context: &Context, source: StartNotice) ->
     discard(context).await
 }
 
-/// The marker goes first, because without the staged directory it says that the data directory is the new one.
+/// The marker goes first, because without the staged directory it says that the data directory is the new
+/// one.
 pub(super) async fn discard(context: &Context) -> anyhow::Result<()> {
     publish(context, &StagedCopy::Incomplete);
     remove_marker(&context.server.layout).await?;
