@@ -12,7 +12,7 @@ use crate::site::{
     CatchUp, CatchUpNews, CatchUpOrder, CatchUpStep, CopyState, PromotionFigures, PromotionOutcome,
     Shortfall, SiteRecord, SiteRequest, SiteRequestKind, SiteView, Staging, StoreOffer,
 };
-use crate::{Announcement, Epoch, Instant, Rule, Standby};
+use crate::{Announcement, Epoch, Incarnation, Instant, Position, Rule, Standby};
 
 /// How long a store may be silent before a takeover goes on without it.
 pub(super) const STORE_PATIENCE: Duration = Duration::from_secs(10);
@@ -32,6 +32,8 @@ pub(super) struct PromotionMemory {
     pub(super) is_checked: bool,
     /// When this member last waited for a peer that catches up.
     pub(super) waited_at: Option<Instant>,
+    /// The peer that last showed a better copy. It shows none while it exchanges that for a staged one.
+    better_peer: Option<Incarnation>,
 }
 
 /// Orders the surveys, and chooses the step that the stores' offers call for. This runs in every state of the
@@ -189,6 +191,19 @@ pub(super) fn peer_may_get_further(ctx: &DecisionContext<'_>) -> bool {
             said.report.as_ref().is_none_or(|it| it.sealed_below <= ctx.epoch())
                 && !news.stores.iter().all(|store| is_settled(store, said))
         })
+}
+
+/// Whether a peer with a better copy holds back for a restore or replay, its own or a third member's. If the
+/// wait for that peer ran out meanwhile, the site would take over with older data than it has.
+pub(super) fn better_peer_holds_back(ctx: &mut DecisionContext<'_>, end: Position) -> bool {
+    let mine = Some(rank::own_at(ctx, end));
+    let better = ctx.active_peers().find(|said| is_able(ctx, said) && rank::of_peer(ctx, said) > mine);
+    let better = better.map(|said| said.member.incarnation).or(ctx.memory.site.promotion.better_peer);
+    ctx.memory.site.promotion.better_peer = better;
+    ctx.view.site.as_ref().is_some_and(|facts| !facts.skips_wait)
+        && peers_with_news(ctx).any(|(said, _)| Some(said.member.incarnation) == better)
+        && peers_with_news(ctx)
+            .any(|(_, news)| matches!(news.step, CatchUpStep::Restoring | CatchUpStep::Replaying))
 }
 
 /// Whether a peer is about to archive commits that only it has. After the takeover it would be cloned anew.

@@ -77,7 +77,10 @@ fn has_all_wal(ctx: &DecisionContext<'_>, facts: &SiteView, standby: &Standby, o
 
 /// Whether a sealed member holds back its promotion. No timer runs while a peer catches up.
 fn awaits_catch_up(ctx: &mut DecisionContext<'_>, end: Position, sealed_at: Instant) -> bool {
-    if catch_up::peer_may_get_further(ctx) || catch_up::peer_rescues(ctx) {
+    if catch_up::better_peer_holds_back(ctx, end)
+        || catch_up::peer_may_get_further(ctx)
+        || catch_up::peer_rescues(ctx)
+    {
         ctx.memory.site.promotion.waited_at = Some(ctx.now);
         return true;
     }

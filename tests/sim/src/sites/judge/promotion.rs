@@ -101,7 +101,7 @@ impl PendingPromotion {
         ensure!(!notices.any(|it| it.outranks(known)), "D3: a promotion overlooks a notice");
         self.check_best_copy(site, m)?;
 
-        let Some(further) = self.furthest_point(&known.start, &winner.log, &copy, stores) else {
+        let Some(further) = self.furthest_point(&known.start, winner, &copy, stores) else {
             return Ok(());
         };
         let shortfall = answer.promotion.and_then(|it| it.shortfall);
@@ -141,10 +141,11 @@ impl PendingPromotion {
     fn furthest_point(
         &self,
         source: &StartNotice,
-        log: &SiteLog,
+        winner: &SiteMember,
         copy: &Point,
         stores: &[SharedStore],
     ) -> Option<Point> {
+        let log = &winner.log;
         let answering = || self.held.iter().zip(stores).filter_map(|(then, now)| Some((then.as_ref()?, now)));
         // WAL that the partner has itself abandoned in a failover is no goal.
         let history = stores.iter().filter_map(|it| it.history(source)).max_by_key(|it| it.timeline)?;
@@ -163,7 +164,9 @@ impl PendingPromotion {
             now.backups(source)
                 .filter(|it| !it.is_damaged && then.backups(source).any(|old| old.log.end() == it.log.end()))
         });
-        let bases = backups.map(|it| &*it.log).filter(|it| history.contains(it.end())).chain([log]);
+        // WAL behind a damaged record may lie beyond the fork, and then nothing may be added to the copy.
+        let own = (!winner.view.promise.is_stranded_by_damage(source)).then_some(log);
+        let bases = backups.map(|it| &*it.log).filter(|it| history.contains(it.end())).chain(own);
         let further = bases.map(replay).filter(|it| !log.has(it.mark())).filter_map(|reached| {
             let point = Point::in_wal_of(source, reached.end());
             ((is_known_to(source, &copy.tenure) && reached.has(log.mark())) || point > *copy).then_some(point)
