@@ -67,6 +67,7 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
+        .filter(|said| !site::may_follow_earlier_tenure(ctx.record(), said))
         .map(|said| said.member.clone())
         .filter(|member| !primary.prepared.contains(&member.incarnation))
         .filter(|member| !decoding::relies_on(ctx, primary, member.incarnation))

@@ -22,6 +22,7 @@ use crate::site::{
 };
 use crate::{Condition, Epoch, Gate, Instant, Primary, Purpose, Record, View};
 
+pub(super) use copy::may_follow_earlier_tenure;
 pub(super) use first_tenure::{begin_unconfirmed, is_unconfirmed, may_create_data};
 pub(super) use replacement::restore_copy;
 pub(super) use resignation::awaits_listing;

@@ -207,8 +207,12 @@ impl Pair {
             let Ok([source, target]) = self.sites[s].members.get_disjoint_mut([m, other]) else { continue };
             let Postgres::Primary(primary) = &mut source.view.postgres else { continue };
             primary.walsenders.remove(&target.view.member.incarnation);
+            // A member loses its replication slots while its site is the standby site.
+            let has_slot = target.view.promise.tenure() == source.view.promise.tenure()
+                || primary.prepared.contains(&target.view.member.incarnation);
             if let Postgres::Standby(standby) = &mut target.view.postgres
                 && is_connected
+                && has_slot
                 && standby.upstream.as_ref().is_some_and(|it| it.member == source.view.member)
                 && target.log.receive(&source.log, most)?
             {

@@ -6,7 +6,10 @@ use crate::decide::context::DecisionContext;
 use crate::decide::standby::{RESTART_INTERVAL, order_start, stop_for_termination};
 use crate::decide::{fencing, repair};
 use crate::site::{SiteStep, StartNotice};
-use crate::{Awaited, Bootstrap, Position, Postgres, Reason, Role, Rule, ServerAction, Standby, StopMode};
+use crate::{
+    Announcement, Awaited, Bootstrap, Condition, Position, Postgres, Reason, Record, Role, Rule,
+    ServerAction, Standby, StopMode,
+};
 
 /// Kills a server that is or may become a primary. Returns whether there is one.
 pub(super) fn stops_primary(ctx: &mut DecisionContext<'_>) -> bool {
@@ -89,4 +92,13 @@ pub(super) fn enters_tenure(ctx: &mut DecisionContext<'_>, start: &StartNotice) 
         Postgres::Starting | Postgres::Unknown { .. } | Postgres::Busy { .. } | Postgres::Primary(_) => {}
     }
     true
+}
+
+/// Whether a peer may still ask its leader of an earlier tenure for WAL. If that member leads again and gave
+/// it a slot, the copy would receive the WAL of a tenure that it has not joined.
+pub(in crate::decide) fn may_follow_earlier_tenure(record: &Record, said: &Announcement) -> bool {
+    !record.has_tenure(said.site.tenure.as_ref())
+        && said.condition == Condition::Standby
+        && said.report.is_none()
+        && said.site.state.is_none()
 }
