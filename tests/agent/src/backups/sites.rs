@@ -15,8 +15,11 @@ mod warnings;
 
 use anyhow::Result;
 use libtest_mimic::Trial;
+use postgres::Binaries;
 
+use crate::faults::full_volumes::mounting_trial;
 use crate::suite::trial;
+use catch_up::obstacles;
 use fixture::{Sites, Size};
 
 const SMALLEST: Size = Size { members: 1, stores: 1 };
@@ -42,6 +45,14 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("promote-silent", TWO_STORES, catch_up::silent_store_hides_no_other),
         long_test("promote-unread", TWO_STORES, catch_up::unread_store_refuses_a_plain_promotion),
         long_test("promote-blocked", SMALLEST, catch_up::promotion_ends_a_query_and_a_pause),
+        long_test("promote-slow", TWO_STORES, obstacles::slow_store_is_awaited),
+        long_test("promote-timelines", SMALLEST, obstacles::timeline_switches_are_crossed),
+        long_test("promote-outage", SMALLEST, obstacles::restore_outlasts_an_outage),
+        long_test("promote-catalog", TWO_STORES, obstacles::damaged_catalog_hides_no_other),
+        mounting_trial("sites::promote-no-room", async |binaries| {
+            run(binaries, SMALLEST, obstacles::small_volume_keeps_its_copy).await
+        })
+        .with_kind("backup-tools long"),
         long_test("gap-heals", TWO_STORES, catch_up::gap_heals_while_a_store_is_silent),
         long_test("damaged-files", TWO_STORES, catch_up::damaged_files_come_from_the_other_store),
         long_test("idle-log", SMALLEST, catch_up::idle_member_logs_little),
@@ -60,15 +71,17 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
     trials.into_iter()
 }
 
+async fn run(binaries: &Binaries, size: Size, test: impl AsyncFnOnce(&Sites) -> Result<()>) -> Result<()> {
+    let sites = Sites::new(binaries, size).await?;
+    test(&sites).await.inspect_err(|_| sites.both().iter().for_each(|site| site.print_logs()))
+}
+
 fn quick_test(
     name: &str,
     size: Size,
     test: impl AsyncFnOnce(&Sites) -> Result<()> + Send + 'static,
 ) -> Trial {
-    let trial = trial(&format!("sites::{name}"), async move |binaries| {
-        let sites = Sites::new(binaries, size).await?;
-        test(&sites).await.inspect_err(|_| sites.both().iter().for_each(|site| site.print_logs()))
-    });
+    let trial = trial(&format!("sites::{name}"), async move |binaries| run(binaries, size, test).await);
     trial.with_kind("backup-tools")
 }
 

@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use libtest_mimic::Trial;
-use postgres::Session;
 use postgres::files::volume::VolumeSpace;
+use postgres::{Binaries, Session};
 use rustix::mount::{MountFlags, mount, mount_remount};
 
 use crate::crash_scenarios::remove_wal;
@@ -58,10 +58,20 @@ fn with_own_mounts(
     pools: Pools,
     test: impl AsyncFnOnce(&TestCluster) -> anyhow::Result<()> + Send + 'static,
 ) -> Trial {
+    mounting_trial(name, async move |binaries| {
+        let cluster = TestCluster::with_pools(NETWORK, binaries, pools).await;
+        test(&cluster).await.inspect_err(|_| cluster.print_logs())
+    })
+}
+
+/// A test that runs in namespaces in which it may mount file systems.
+pub(crate) fn mounting_trial(
+    name: &'static str,
+    test: impl AsyncFnOnce(&Binaries) -> anyhow::Result<()> + Send + 'static,
+) -> Trial {
     trial(name, async move |binaries| {
         if std::env::var_os(INSIDE).is_some() {
-            let cluster = TestCluster::with_pools(NETWORK, binaries, pools).await;
-            return test(&cluster).await.inspect_err(|_| cluster.print_logs());
+            return test(binaries).await;
         }
         let status = Command::new("unshare")
             .args(["--user", "--mount", "--keep-caps", "--map-current-user", "--"])

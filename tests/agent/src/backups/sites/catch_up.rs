@@ -1,5 +1,8 @@
 //! A standby site gets all that a store can deliver, and a promotion first catches up with that.
 
+pub(super) mod obstacles;
+mod slow_store;
+
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -66,6 +69,16 @@ async fn expect_takeover(site: &TestSite, notes: &str, step: &str) -> Result<()>
     site.wait_for_status("promotion", step).await
 }
 
+/// The site must take over with its old copy, and name the cause and both times.
+async fn expect_shortfall(site: &TestSite, cause: &str) -> Result<()> {
+    expect_takeover(site, "1", "FellShort").await?;
+    let promotion = &site.status()["site"]["promotion"];
+    ensure!(promotion["message"].to_string().contains(cause), "{promotion}");
+    let reached = promotion["reached"].as_str();
+    ensure!(reached.is_some() && reached < promotion["archivedUntil"].as_str(), "{promotion}");
+    wait_for_staged_files(site, false).await
+}
+
 async fn wait_for_staged_files(site: &TestSite, wanted: bool) -> Result<()> {
     let staged = site.members[0].layout.staged_data();
     until("the staged files", || (staged.exists() == wanted).then_some(()).ok_or_else(|| wanted.to_string()))
@@ -99,11 +112,7 @@ pub(super) async fn failed_restore_promotes_the_kept_copy(sites: &Sites) -> Resu
     damage_files(&sites.stores[0], "backup.manifest")?;
     west.request_promotion(FORCED);
     west.start();
-    expect_takeover(west, "1", "FellShort").await?;
-    let promotion = &west.status()["site"]["promotion"];
-    let reached = promotion["reached"].as_str();
-    ensure!(reached.is_some() && reached < promotion["archivedUntil"].as_str(), "{promotion}");
-    wait_for_staged_files(west, false).await
+    expect_shortfall(west, "nor a readable backup").await
 }
 
 pub(super) async fn restore_is_withdrawn_and_skipped(sites: &Sites) -> Result<()> {
