@@ -59,10 +59,11 @@ async fn crash_within_a_record(site: &TestSite, store: &SharedStore) -> Result<S
     Ok(segment)
 }
 
-/// Starts a killed site, which elects its member again on a new timeline.
+/// Starts the killed member on another node, where it needs an election and so begins a new timeline.
 async fn recover(site: &TestSite) -> Result<()> {
     let epoch = site.record().context("no record")?.epoch;
-    site.start();
+    site.leader()
+        .start_with(&[("CLUSTER_UID", site.name.to_owned()), ("NODE_NAME", format!("node-{epoch}"))]);
     site.wait_for_record("an election", |record| record.epoch > epoch).await?;
     site.wait_until_serving().await
 }
