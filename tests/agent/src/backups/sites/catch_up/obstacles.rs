@@ -59,9 +59,10 @@ async fn crash_within_a_record(site: &TestSite, store: &SharedStore) -> Result<S
     Ok(segment)
 }
 
-/// Starts the killed member on another node, where it needs an election and so begins a new timeline.
+/// Starts the killed member on another node and forces it to lead. Only that begins a new timeline.
 async fn recover(site: &TestSite) -> Result<()> {
     let epoch = site.record().context("no record")?.epoch;
+    site.change_settings(&json!({"promote": {"member": "pg-0", "epoch": epoch}}));
     site.leader()
         .start_with(&[("CLUSTER_UID", site.name.to_owned()), ("NODE_NAME", format!("node-{epoch}"))]);
     site.wait_for_record("an election", |record| record.epoch > epoch).await?;
