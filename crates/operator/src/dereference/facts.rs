@@ -330,12 +330,14 @@ impl ClusterFacts {
 
     /// Like [`Self::missing_members`], but includes passive members.
     pub fn missing_in_any_pool(&self) -> Vec<String> {
-        // Shadows get no data at a standby site.
-        let rests = |pool: &&PoolFacts| {
-            self.leadership.is_standby_site() && pool.role == Some(api::PoolRole::Delayed)
-        };
-        let passive = self.passive_pools().filter(|pool| !rests(pool)).flat_map(PoolFacts::wanted_pods);
+        let passive = self.passive_pools().flat_map(PoolFacts::wanted_pods).filter(|pod| !self.rests(pod));
         self.missing_among(self.wanted_electable().into_iter().chain(passive).collect())
+    }
+
+    /// Whether this member is a shadow at a standby site. It gets no data there, so it is unready by design.
+    pub fn rests(&self, pod: &str) -> bool {
+        self.leadership.is_standby_site()
+            && self.pool_of(pod).is_some_and(|pool| pool.role == Some(api::PoolRole::Delayed))
     }
 
     fn missing_among(&self, mut pods: Vec<String>) -> Vec<String> {

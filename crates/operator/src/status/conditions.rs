@@ -142,7 +142,8 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         if let Some(refused) = super::failover::token_refused(inputs) {
             return refused;
         }
-        let pods = inputs.observed.facts.all_members().map(|(pod, _)| pod);
+        let facts = &inputs.observed.facts;
+        let pods = facts.all_members().map(|(pod, _)| pod).filter(|pod| !facts.rests(pod));
         let troubled: Vec<String> =
             pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
         let side_cars =

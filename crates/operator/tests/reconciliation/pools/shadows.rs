@@ -2,6 +2,8 @@
 
 use api::settings::Replay;
 use kube::ResourceExt as _;
+use operator::dereference::leadership::Leadership;
+use operator::status::{StatusInputs, compute_status};
 use serde_json::json;
 
 use super::{Model, one_of_each, without_node};
@@ -98,4 +100,21 @@ fn a_future_time_stays_refused_when_it_has_come() {
     assert!(matches!(replay(&mut it), Replay::Refused { .. }));
     it.annotate("replay-shadow", "2026-01-01T02:00:01Z");
     assert!(matches!(replay(&mut it), Replay::Until { .. }));
+}
+
+#[test]
+fn a_shadow_that_rests_at_a_standby_site_degrades_nothing() {
+    let mut it = Model::with_pools(&one_of_each());
+    let mut degraded = |pod: &str, is_standby_site: bool| {
+        it.cluster.status = parse(json!({"members": [{"name": pod, "problem": "there is no data yet"}]}));
+        let mut observed = it.observe();
+        if is_standby_site {
+            observed.facts.leadership = Leadership::StandbySite;
+        }
+        let conditions = compute_status(&StatusInputs::of_observed(&observed)).conditions;
+        conditions.into_iter().find(|condition| condition.type_ == "Degraded").unwrap().status
+    };
+    assert_eq!(degraded("pg--shadow-0", true), "False");
+    assert_eq!(degraded("pg--shadow-0", false), "True");
+    assert_eq!(degraded("pg--rep-0", true), "True");
 }
