@@ -65,7 +65,7 @@ pub(crate) async fn run(
     channel: Channel,
     status: StatusHandle,
 ) -> anyhow::Result<()> {
-    Driver::start(config, api_server, postmaster, channel, status).await?.run_loop().await
+    Box::pin(Driver::start(config, api_server, postmaster, channel, status).await?.run_loop()).await
 }
 
 struct Driver {
