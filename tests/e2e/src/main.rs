@@ -11,6 +11,7 @@ mod diagnose;
 mod elector_log;
 mod faults;
 mod judge;
+mod life;
 mod object_history;
 mod plugin;
 mod policies;

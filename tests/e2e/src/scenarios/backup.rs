@@ -28,7 +28,7 @@ mod several_stores;
 pub(crate) mod sites;
 mod slow_store;
 pub(crate) mod speed;
-pub(super) mod store;
+pub(crate) mod store;
 mod targets;
 mod tutorial;
 mod volume;

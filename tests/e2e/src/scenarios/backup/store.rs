@@ -13,16 +13,16 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 const S3_SERVER: &str = "s3";
-pub(super) const CREDENTIALS: [(&str, &str); 2] =
+pub(crate) const CREDENTIALS: [(&str, &str); 2] =
     [("AWS_ACCESS_KEY_ID", "matriarch"), ("AWS_SECRET_ACCESS_KEY", "only-for-tests")];
 /// The name of the Secret with the encryption key of the backups.
-pub(super) const KEY: &str = "backup-key";
+pub(crate) const KEY: &str = "backup-key";
 
 pub(crate) fn backup() -> Value {
     json!({"repositories": [s3()]})
 }
 
-pub(super) fn s3() -> Value {
+pub(crate) fn s3() -> Value {
     json!({
         "name": "main",
         "encryptionSecret": KEY,
@@ -33,12 +33,12 @@ pub(super) fn s3() -> Value {
     })
 }
 
-pub(super) async fn node(world: &E2eWorld, namespace: &str) -> Result<String> {
+pub(crate) async fn node(world: &E2eWorld, namespace: &str) -> Result<String> {
     let pod = world.api::<Pod>(namespace).get(S3_SERVER).await.context("look for the store")?;
     pod.spec.and_then(|spec| spec.node_name).context("the store has no node")
 }
 
-pub(super) async fn set_reachable(world: &E2eWorld, namespace: &str, reachable: bool) -> Result<()> {
+pub(crate) async fn set_reachable(world: &E2eWorld, namespace: &str, reachable: bool) -> Result<()> {
     let selector = if reachable { S3_SERVER } else { "nothing" };
     let patch = json!({"spec": {"selector": {"app": selector}}});
     let services = world.api::<Service>(namespace);
@@ -113,7 +113,7 @@ pub(crate) async fn start_server(
 }
 
 /// Runs a command in the network namespace of the store's pod. What it changes there ends with the pod.
-pub(super) async fn run_beside(world: &E2eWorld, namespace: &str, command: &str) -> Result<()> {
+pub(crate) async fn run_beside(world: &E2eWorld, namespace: &str, command: &str) -> Result<()> {
     let pod = world.api::<Pod>(namespace).get(S3_SERVER).await?;
     let address = pod.status.and_then(|status| status.pod_ip).context("the store has no address")?;
     world.shell_beside(&node(world, namespace).await?, &address, command).await.map(drop)
