@@ -9,7 +9,8 @@ use anyhow::{Context, Result, ensure};
 use crate::{checkout, command, workspace};
 
 /// Each command with the program and the arguments that it runs. The first match counts.
-const FORWARDED: [(&[&str], &str, &[&str]); 10] = [
+const FORWARDED: [(&[&str], &str, &[&str]); 11] = [
+    (&["life"], "matriarch-e2e", &["life"]),
     (&["bench", "failover"], "matriarch-e2e", &["failover"]),
     (&["bench", "backup"], "matriarch-e2e", &["backup-speed"]),
     (&["bench", "upgrade"], "matriarch-e2e", &["upgrade-pause"]),
@@ -48,7 +49,7 @@ pub(crate) fn write_texts(arguments: &Arguments) -> Result<ExitCode> {
 /// Returns the help that `arguments` ask for, wherever the flag stands.
 pub(crate) fn requested(mut xtask: clap::Command, arguments: &[&str]) -> Result<Option<String>> {
     // Other commands pass nothing on, or only to programs that are built already, such as kubectl.
-    let may_build = matches!(arguments.first(), Some(&("bench" | "sim" | "differential" | "fuzz")));
+    let may_build = matches!(arguments.first(), Some(&("bench" | "life" | "sim" | "differential" | "fuzz")));
     if !may_build || !arguments.iter().any(|argument| ["--help", "-h"].contains(argument)) {
         return Ok(None);
     }

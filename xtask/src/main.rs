@@ -15,6 +15,7 @@ mod fuzz;
 mod golang;
 mod help;
 mod images;
+mod life;
 mod machine;
 mod packages;
 mod prometheus;

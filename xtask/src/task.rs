@@ -7,8 +7,8 @@ use anyhow::Result;
 use clap::{CommandFactory as _, Parser};
 
 use crate::{
-    bench, crd, demo, deploy, differential, docs, fuzz, help, images, release, rig, rights, servers, sim,
-    test, tidy, vocabulary,
+    bench, crd, demo, deploy, differential, docs, fuzz, help, images, life, release, rig, rights, servers,
+    sim, test, tidy, vocabulary,
 };
 
 /// Builds, tests, benchmarks and demonstrates Matriarch.
@@ -29,6 +29,8 @@ pub(crate) enum Xtask {
     Ci,
     /// Run the linters and the tests that are quick and deterministic, and name uncommitted files. Needs no root.
     Check,
+    /// Keep one cluster on the rig through rounds of drawn operations and faults.
+    Life(life::Arguments),
     /// Run a benchmark.
     Bench(bench::Arguments),
     /// Check project rules that the compiler does not check.
@@ -86,6 +88,7 @@ impl Xtask {
             Self::Check => test::check(),
             Self::HelpTexts(arguments) => help::write_texts(&arguments),
             Self::BuildAhead { group, scope } => test::build_ahead(&group, scope),
+            Self::Life(arguments) => life::run(&arguments),
             Self::Bench(arguments) => bench::run(&arguments),
             Self::Tidy(arguments) => tidy::run(&arguments),
             Self::Crd(arguments) => crd::run(&arguments),

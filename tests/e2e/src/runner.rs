@@ -13,7 +13,7 @@ use crate::scenarios::backup::speed;
 use crate::scenarios::major_upgrade::pause;
 use crate::scenarios::{SCENARIOS, Scenario};
 use crate::world::{self, E2eWorld};
-use crate::{bench, diagnose, faults, judge, policies};
+use crate::{bench, diagnose, faults, judge, life, policies};
 
 const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1800);
 
@@ -22,7 +22,7 @@ const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1800);
 #[command(name = "matriarch-e2e", args_conflicts_with_subcommands = true)]
 pub(crate) struct Options {
     #[command(subcommand)]
-    task: Option<Benchmark>,
+    task: Option<Task>,
     #[command(flatten)]
     runner: libtest_mimic::Arguments,
     #[command(flatten)]
@@ -45,7 +45,15 @@ struct Target {
     network_policies: Option<policies::Denial>,
 }
 
-/// Benchmarks that run instead of the scenarios.
+/// What runs instead of the scenarios.
+#[derive(clap::Subcommand)]
+enum Task {
+    /// Keeps one cluster through rounds of drawn operations and faults.
+    Life(life::Arguments),
+    #[command(flatten)]
+    Benchmark(Benchmark),
+}
+
 #[derive(clap::Subcommand)]
 enum Benchmark {
     /// Measures how long clients cannot write when the primary fails.
@@ -61,7 +69,11 @@ enum Benchmark {
 
 pub(crate) fn run(options: Options) -> Result<ExitCode> {
     if let Some(task) = &options.task {
-        return block_on(measure(&options.target, task)).map(|()| ExitCode::SUCCESS);
+        let outcome = match task {
+            Task::Life(arguments) => block_on(run_life(&options.target, arguments)),
+            Task::Benchmark(benchmark) => block_on(measure(&options.target, benchmark)),
+        };
+        return outcome.map(|()| ExitCode::SUCCESS);
     }
     let trials = SCENARIOS.iter().map(|scenario| {
         let target = options.target.clone();
@@ -113,6 +125,17 @@ async fn run_scenario(target: &Target, scenario: &Scenario) -> Result<()> {
     outcome
 }
 
+async fn run_life(target: &Target, arguments: &life::Arguments) -> Result<()> {
+    let world = E2eWorld::open(target.kubeconfig.as_ref(), target.client_image.clone()).await?;
+    let outcome = Box::pin(life::run(&world, arguments, interruption())).await;
+    if outcome.is_ok() || !target.keep {
+        clean_up(&world).await;
+    } else if !world.namespaces().is_empty() {
+        println!("These namespaces stay as long as the rig runs: {}", world.namespaces().join(" "));
+    }
+    outcome
+}
+
 async fn measure(target: &Target, task: &Benchmark) -> Result<()> {
     if let Benchmark::DelayLine { milliseconds } = task {
         return crate::faults::delay_line::run(Duration::from_millis(*milliseconds));
@@ -147,17 +170,24 @@ async fn clean_up(world: &E2eWorld) {
     }
 }
 
-/// On SIGINT or SIGTERM, ends all faults and removes the namespaces before the process exits.
-async fn unless_interrupted<T>(world: &E2eWorld, work: impl Future<Output = T>) -> T {
+/// Waits for SIGINT or SIGTERM.
+async fn interruption() {
     let wait = async |kind| match signal(kind) {
         Ok(mut signals) => signals.recv().await,
         // The handler could not be installed, so the signal keeps its default action.
         Err(_) => std::future::pending().await,
     };
     tokio::select! {
-        outcome = work => return outcome,
         _ = wait(SignalKind::interrupt()) => {}
         _ = wait(SignalKind::terminate()) => {}
+    }
+}
+
+/// On SIGINT or SIGTERM, ends all faults and removes the namespaces before the process exits.
+async fn unless_interrupted<T>(world: &E2eWorld, work: impl Future<Output = T>) -> T {
+    tokio::select! {
+        outcome = work => return outcome,
+        () = interruption() => {}
     }
     clean_up(world).await;
     if let Err(error) = policies::remove_rules(world).await {

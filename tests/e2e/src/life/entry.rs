@@ -56,7 +56,7 @@ pub(crate) enum Allowance {
 }
 
 /// A step of an operation that a user can observe.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub(crate) enum Sign {
     /// The record names a leader in a new epoch.
     Promotion,

@@ -31,6 +31,8 @@ pub(crate) struct Life<'a> {
     pub(crate) seed: u64,
     /// The namespace for what outlives the cluster: the clients and the subscriber.
     pub(crate) outside: String,
+    /// Faults of whole nodes spare this one, because it runs the stores, the clients and the subscriber.
+    pub(crate) spared_node: String,
     /// Where the run keeps its steps, counts and logs.
     pub(crate) directory: PathBuf,
     pub(crate) clients: Clients,

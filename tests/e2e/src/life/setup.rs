@@ -16,11 +16,12 @@ use crate::steps::set_secret;
 use crate::world::{E2eWorld, merge_patch};
 
 /// Draws the first state. It lacks the namespaces and the repositories, which [`create`] adds.
-pub(crate) fn draw_first_state(dice: &mut Dice) -> Expected {
+pub(crate) fn draw_first_state(dice: &mut Dice, _has_partner: bool) -> Expected {
     let mut spec = json!({
         "version": 17,
         "instances": dice.pick([2, 3, 3, 3]),
-        "storage": {"size": "2Gi"},
+        "storage": {"size": "2Gi", "storageClass": "sized"},
+        "resources": {"requests": {"cpu": "50m", "memory": "256Mi"}, "limits": {"memory": "768Mi"}},
         "durability": {"whenShort": dice.pick(["continue", "block"]), "acrossZones": dice.one_in(3)},
         "bootstrap": {"init": {"walSegmentSize": dice.pick(["1Mi", "4Mi", "4Mi", "16Mi"])}},
         // With the shortest interval, most rounds meet a checkpoint that is under way.
@@ -67,7 +68,7 @@ pub(crate) async fn create(life: &Life<'_>) -> Result<()> {
     set_zones(world, true).await?;
     for server in &mut expected.stores {
         server.namespace = world.namespace("life-store").await?;
-        server.ca_certificate = store::start(world, &server.namespace).await?;
+        server.ca_certificate = store::start_on(world, &server.namespace, Some(&life.spared_node)).await?;
     }
     let repositories: Vec<Value> = expected.stores.iter().map(repository).collect();
     for site in &mut expected.sites {

@@ -98,7 +98,7 @@ async fn reclone(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
     let Some(standby) = dice.pick(seen.standbys().chain(&seen.passive)) else {
         return Ok(Effect::Missed("there is no standby".to_owned()));
     };
-    life.operate(&["reclone", CLUSTER, &standby.name, "--yes"]).await
+    life.operate(&["reclone", &standby.name, "--yes"]).await
 }
 
 async fn back_up(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {

@@ -48,13 +48,18 @@ pub(crate) async fn set_reachable(world: &E2eWorld, namespace: &str, reachable: 
 
 /// Starts the S3 server, and creates the Secrets for its clients. Returns the server's CA certificate.
 pub(crate) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
+    start_on(world, namespace, None).await
+}
+
+/// Like [`start`], on a chosen node.
+pub(crate) async fn start_on(world: &E2eWorld, namespace: &str, node: Option<&str>) -> Result<String> {
     set_secret(world, namespace, KEY, &json!({"passphrase": "also-only-for-tests"})).await?;
     let [(_, access), (_, secret)] = CREDENTIALS;
     let container = json!({
         "args": ["--quiet", "--port", ":7070", "--cert", "/tls/tls.crt", "--key", "/tls/tls.key", "posix", "/data"],
         "env": [{"name": "ROOT_ACCESS_KEY", "value": access}, {"name": "ROOT_SECRET_KEY", "value": secret}],
     });
-    start_server(world, namespace, S3_SERVER, CREDENTIALS.into_iter().collect(), container).await
+    start_server_on(world, namespace, node, S3_SERVER, CREDENTIALS.into_iter().collect(), container).await
 }
 
 /// Starts a pod with the image `rig.test/<name>`, and waits until it listens on port 7070. The pod mounts a
@@ -62,6 +67,17 @@ pub(crate) async fn start(world: &E2eWorld, namespace: &str) -> Result<String> {
 pub(crate) async fn start_server(
     world: &E2eWorld,
     namespace: &str,
+    name: &str,
+    secret: Value,
+    container: Value,
+) -> Result<String> {
+    start_server_on(world, namespace, None, name, secret, container).await
+}
+
+async fn start_server_on(
+    world: &E2eWorld,
+    namespace: &str,
+    node: Option<&str>,
     name: &str,
     mut secret: Value,
     mut container: Value,
@@ -94,6 +110,7 @@ pub(crate) async fn start_server(
     let pod: Pod = serde_json::from_value(json!({
         "metadata": {"name": name, "labels": {"app": name}},
         "spec": restricted_pod_spec(&json!({
+            "nodeName": node,
             "containers": [container],
             "volumes": [
                 {"name": "data", "emptyDir": {}}, {"name": "bucket", "emptyDir": {}},
