@@ -213,8 +213,22 @@ fn e2e(from: &str) -> Result<Vec<TestCase>> {
         let case = test.to_case(&program, None)?.needing(Need::Rig);
         tests.extend(if test.has_tag("earlier") { from_each_revision(&case, from)? } else { vec![case] });
     }
+    tests.push(life(&program, "life", &["--rounds", "20"]));
+    tests.push(life(&program, "life-sites", &["--rounds", "15", "--sites"]));
     tests.push(TestCase::process("demo", |_| checkout::xtask(["demo"])).alone().needing(Need::Rig));
     Ok(tests)
+}
+
+/// Each run draws a fresh seed, so that every sweep searches new histories.
+fn life(program: &TestProgram, name: &str, options: &'static [&str]) -> TestCase {
+    let program = program.clone();
+    let case = TestCase::process(name, move |_| {
+        let mut command = program.command();
+        command.arg("life").args(options);
+        Ok(command)
+    });
+    let images = Need::Image(crate::life::EXTRA_IMAGES.to_owned());
+    case.in_tier(Tier::Long).alone().needing(Need::Rig).needing(images)
 }
 
 /// One variant for each release, and one for `chosen` if that is another revision.
