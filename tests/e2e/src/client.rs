@@ -302,11 +302,14 @@ impl ClientPod {
         serde_json::from_str(&text).with_context(|| format!("read {page} of {}: {text}", self.pod))
     }
 
-    /// Fetches a page from the client's HTTP server, through the API server's pod proxy.
     async fn text(&self, world: &E2eWorld, page: &str) -> Result<String> {
-        let Self { namespace, pod, .. } = self;
-        world.get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{PORT}/proxy/{page}")).await
+        fetch_page(world, &self.namespace, &self.pod, page).await
     }
+}
+
+/// Fetches a page from a client's HTTP server, through the API server's pod proxy.
+pub(crate) async fn fetch_page(world: &E2eWorld, namespace: &str, pod: &str, page: &str) -> Result<String> {
+    world.get(&format!("/api/v1/namespaces/{namespace}/pods/{pod}:{PORT}/proxy/{page}")).await
 }
 
 /// Counts the writes that were acknowledged to the client in this pod since it last started.
@@ -325,7 +328,13 @@ pub(crate) fn ensure_none_failed(logs: &[Judgement]) -> Result<()> {
     Ok(())
 }
 
-fn manifest(world: &E2eWorld, cluster: &Cluster, options: &ClientOptions, id: &str, pod: &str) -> Value {
+pub(crate) fn manifest(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    options: &ClientOptions,
+    id: &str,
+    pod: &str,
+) -> Value {
     let mut arguments = vec!["write", "--id", id, "--ca-file", "/app/ca.crt", "--log-dir", "/log"];
     let (kept, fresh) = if options.is_calm || world.shares_machine {
         arguments.extend(["--connect-timeout", CALM_CONNECT_TIMEOUT]);
