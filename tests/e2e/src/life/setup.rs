@@ -34,7 +34,7 @@ pub(crate) fn draw_first_state(dice: &mut Dice, _has_partner: bool) -> Expected 
         let pool = dice.pick([
             json!({"name": "reporting", "role": "reporting"}),
             json!({"name": "spare", "role": "spare"}),
-            json!({"name": "delayed", "role": "delayed", "delay": "10s"}),
+            json!({"name": "delayed", "role": "delayed", "delay": "1m"}),
         ]);
         spec["pools"] = json!([pool]);
     }
