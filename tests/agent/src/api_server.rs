@@ -40,6 +40,7 @@ struct StoreContent {
     sent_events: Vec<(String, String)>,
     watch_delay: Duration,
     request_count: usize,
+    refused_names: &'static [&'static str],
 }
 
 #[derive(Clone)]
@@ -82,6 +83,11 @@ impl FakeApiServer {
     /// From now on, watches deliver their events late. Other requests stay fast.
     pub fn delay_watches(&self, delay: Duration) {
         self.store.state.lock().unwrap().watch_delay = delay;
+    }
+
+    /// From now on, agents cannot write the objects with these names, as if an admission policy forbade it.
+    pub fn refuse_writes_of(&self, names: &'static [&'static str]) {
+        self.store.state.lock().unwrap().refused_names = names;
     }
 
     pub fn request_count(&self) -> usize {
@@ -157,6 +163,11 @@ async fn handle_request(
     let writer = writer.trim_start_matches("Bearer ");
     let sent: Value = serde_json::from_slice(&body).unwrap_or(Value::Null);
     let stored = request.name.and_then(|name| store.get(request.resource, name));
+    let target = request.name.map_or_else(|| name_of(&sent), str::to_owned);
+    let refused_names = store.state.lock().unwrap().refused_names;
+    if method != Method::GET && refused_names.iter().any(|name| *name == target) {
+        return refusal(StatusCode::FORBIDDEN, "Forbidden");
+    }
     match (method.as_str(), stored) {
         ("GET", _) if request.query.get("watch").is_some_and(|it| it == "true") => {
             watch_changes(&store, &request)

@@ -6,4 +6,5 @@ pub(crate) mod full_volumes;
 pub(crate) mod late_watches;
 pub(crate) mod locked_catalog;
 pub(crate) mod rejoin;
+pub(crate) mod separate_duties;
 pub(crate) mod stuck_receiver;

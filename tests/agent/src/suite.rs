@@ -9,7 +9,7 @@ use libtest_mimic::{Arguments, Trial};
 use postgres::Binaries;
 
 use crate::faults::{
-    damaged_files, disks, full_volumes, late_watches, locked_catalog, rejoin, stuck_receiver,
+    damaged_files, disks, full_volumes, late_watches, locked_catalog, rejoin, separate_duties, stuck_receiver,
 };
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
@@ -37,6 +37,7 @@ pub(crate) fn main() -> ExitCode {
         disks::trials(),
         rejoin::trials(),
         locked_catalog::trials(),
+        separate_duties::trials(),
         pools::trials(),
         logical_slots::trials(),
         backups::trials(),

@@ -383,6 +383,16 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn an_act_in_backoff_lets_the_upkeep_run() {
+        let mut slot = ActSlot::default();
+        assert!(offer_failing_start(&mut slot, millis(0)));
+        assert!(slot.wait_for_end(|| millis(10)).await.outcome.is_err());
+        assert!(slot.offer_upkeep(Upkeep::Databases, millis(10), std::future::pending()));
+        assert!(!offer_failing_start(&mut slot, millis(20)));
+        assert!(offer_failing_start(&mut slot, millis(300)));
+    }
+
+    #[tokio::test]
     async fn an_act_that_keeps_failing_is_reported_with_its_error() {
         let mut slot = ActSlot::default();
         for minute in 1..=3 {

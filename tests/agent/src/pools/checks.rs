@@ -56,7 +56,7 @@ pub(super) async fn wait_for_status(
     .await
 }
 
-pub(super) async fn wait_for_label(
+pub(crate) async fn wait_for_label(
     cluster: &TestCluster,
     member: &str,
     role: Option<&str>,

@@ -99,3 +99,26 @@ fn only_two_clusters_that_report_side_by_side_conflict() {
         assert_eq!(find_shared_name(&group, &record_of_west()).is_some(), conflicts, "{writers:?}");
     }
 }
+
+#[test]
+fn a_site_with_unsaved_commits_is_not_told_to_delete_itself_for_its_version() {
+    let mut active = report("east", 0);
+    let mut upgraded = report("west", 0);
+    active.standing.profile = vec![("spec.version".to_owned(), "17".to_owned())];
+    upgraded.standing.profile = vec![("spec.version".to_owned(), "18".to_owned())];
+    assert_eq!(compare(&active, &upgraded, None).state, SiteState::ProfilesDiffer);
+    upgraded.standing.awaits_rescue = true;
+    assert_eq!(compare(&active, &upgraded, None).state, SiteState::RescuePending);
+}
+
+#[test]
+fn removing_a_failing_store_is_advised_only_while_another_connects_the_sites() {
+    for (seconds_old, is_writable, is_advised) in [(0, true, true), (600, true, false), (0, false, false)] {
+        let mut group = two_stores();
+        group.stores.get_mut("a").unwrap().read_error = Some("it does not answer".to_owned());
+        group.stores.get_mut("b").unwrap().write_error = (!is_writable).then(|| "it refuses".to_owned());
+        show(&mut group, "east-17", report("east", seconds_old), 0, clock::now());
+        let message = stores::find_failures(&group, &record_of_west()).unwrap().message;
+        assert_eq!(message.contains("or remove it"), is_advised, "{seconds_old} s: {message}");
+    }
+}
