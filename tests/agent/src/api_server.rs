@@ -34,6 +34,7 @@ struct StoreContent {
     version: u64,
     objects: BTreeMap<(String, String), Value>,
     events: Vec<WatchEvent>,
+    is_unavailable: bool,
     /// Describes the last write for each writer and operation. An example of an operation is `update leases`.
     last_writes: BTreeMap<(String, String), String>,
     /// The writer and the reason of each Kubernetes Event.
@@ -73,6 +74,16 @@ impl FakeApiServer {
 
     pub fn get(&self, resource: &str, name: &str) -> Option<Value> {
         self.store.get(resource, name)
+    }
+
+    /// Deletes an object that agents only get by name. No watch hears of it.
+    pub fn remove_unwatched(&self, resource: &str, name: &str) {
+        self.store.state.lock().unwrap().objects.remove(&(resource.to_owned(), name.to_owned()));
+    }
+
+    /// An unavailable server refuses all requests except watches, so that a test can still give orders.
+    pub fn set_unavailable(&self, is_unavailable: bool) {
+        self.store.state.lock().unwrap().is_unavailable = is_unavailable;
     }
 
     /// Creates or replaces an object, as the operator or a user would.
@@ -171,6 +182,9 @@ async fn handle_request(
     match (method.as_str(), stored) {
         ("GET", _) if request.query.get("watch").is_some_and(|it| it == "true") => {
             watch_changes(&store, &request)
+        }
+        _ if store.state.lock().unwrap().is_unavailable => {
+            refusal(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable")
         }
         ("GET", _) if request.name.is_none() => list(&store, &request),
         ("GET", Some(stored)) => axum::Json(stored).into_response(),

@@ -10,6 +10,7 @@ mod parallel;
 mod past;
 mod released;
 mod roll_back;
+mod secrets;
 pub(crate) mod sites;
 mod store;
 mod users_settings;
@@ -23,7 +24,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 24] = [
+const TESTS: [(&str, Test); 26] = [
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
@@ -37,6 +38,8 @@ const TESTS: [(&str, Test); 24] = [
     ("info-files-are-lost", |it| Box::pin(lifecycle::info_files_are_lost(it))),
     ("rolled-back-on-one-timeline", |it| Box::pin(roll_back::on_one_timeline(it))),
     ("rolled-back-over-a-switchover", |it| Box::pin(roll_back::over_a_switchover(it))),
+    ("secret-without-api-server", |it| Box::pin(secrets::archive_needs_no_api_server(it))),
+    ("secret-deleted-before-stop", |it| Box::pin(secrets::last_wal_needs_no_secret(it))),
     ("archive-falls-behind", |it| Box::pin(lag::is_reported(it))),
     ("chain-newest-rows", |it| Box::pin(chain::newest_rows_return(it))),
     ("chain-logical-slot", |it| Box::pin(chain::logical_slot_is_blocked(it))),
@@ -50,7 +53,9 @@ const TESTS: [(&str, Test); 24] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 10] = [
+const LONG: [&str; 12] = [
+    "secret-without-api-server",
+    "secret-deleted-before-stop",
     "past-discarded-wal",
     "past-read-only",
     "past-stopped-original",

@@ -106,7 +106,7 @@ pub(super) async fn wal_of_a_read_only_time_is_a_gap(cluster: &BackedUpCluster) 
 }
 
 /// Stops the only member, and returns its report on that stop.
-async fn stop(cluster: &BackedUpCluster) -> anyhow::Result<Value> {
+pub(super) async fn stop(cluster: &BackedUpCluster) -> anyhow::Result<Value> {
     let member = cluster.member("pg-0");
     member.terminate();
     until("the stop", || if member.has_processes() { Err("it runs".to_owned()) } else { Ok(()) }).await?;

@@ -40,12 +40,16 @@ pub(super) async fn find_position(
     if precedes_commit && (plan.target.lsn.is_some() || !plan.has_target()) {
         return Ok(None);
     }
-    ensure!(
-        !precedes_commit,
-        "the database {database} is unusable at the target, because DROP DATABASE had begun: to get it back, set bootstrap.restore.target to {{lsn: {lsn}, exclusive: true}}; to go without it, set it to {{lsn: {}, exclusive: true}}",
-        end.lsn
-    );
+    ensure!(!precedes_commit, "{}", describe_choice(plan, &database, lsn, end.lsn));
     Ok(Some(lsn))
+}
+
+fn describe_choice(_plan: &RestorePlan, database: &str, mark: Lsn, end: Lsn) -> String {
+    format!(
+        "the database {database} is unusable at the target, because DROP DATABASE had begun: \
+         to get it back, set bootstrap.restore.target to {{lsn: {mark}, exclusive: true}}; \
+         to go without it, set it to {{lsn: {end}, exclusive: true}}"
+    )
 }
 
 /// The WAL record that has marked a database as invalid.
@@ -91,4 +95,20 @@ async fn search_backwards(
         tokio::task::spawn_blocking(move || durable::remove(&searched)).await??;
     }
     Ok(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use api::RestoreTarget;
+
+    use super::*;
+    use crate::acts::bootstrap::restore::plan::tests::{at, plan};
+
+    #[test]
+    fn both_advised_targets_keep_the_chosen_timeline() {
+        let plan = plan(RestoreTarget { timeline: Some(2), ..at(1500) }).unwrap();
+        let advice = describe_choice(&plan, "shop", Lsn(0x10), Lsn(0x20));
+        assert!(advice.contains("{lsn: 0/10, timeline: 2, exclusive: true}; to go without"), "{advice}");
+        assert!(advice.ends_with("{lsn: 0/20, timeline: 2, exclusive: true}"), "{advice}");
+    }
 }

@@ -225,7 +225,18 @@ mod tests {
             judge(&plan(at(3000)).unwrap(), &info(), &ended(END, false), &OriginalReport::Nothing).unwrap();
         assert_eq!((unknown.end, unknown.seconds_before_target), (Some(RestoreEnd::BeforeTarget), Some(600)));
         assert_eq!(verdict(at(3000), &ended(END, false), Some(END)), Ok(RestoreEnd::Target), "the original");
-        assert_eq!(verdict(at(1500), &ended(END, false), None), Ok(RestoreEnd::Target), "a later backup");
+    }
+
+    #[test]
+    fn a_later_backup_shows_that_a_time_is_reached_only_on_the_replayed_history() {
+        for (timeline, expected) in
+            [(4, RestoreEnd::Target), (5, RestoreEnd::BeforeTarget), (1, RestoreEnd::BeforeTarget)]
+        {
+            let mut info = info();
+            info.backup[1].archive.stop = Some(format!("{timeline:08X}0000000000000005"));
+            let judged = judge(&plan(at(1500)).unwrap(), &info, &ended(END, false), &OriginalReport::Nothing);
+            assert_eq!(judged.unwrap().end, Some(expected), "timeline {timeline}");
+        }
     }
 
     #[test]
