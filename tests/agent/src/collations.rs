@@ -40,6 +40,44 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     wait_until_open(leader).await
 }
 
+/// A copy of a module stands in for an extension that only the previous image has.
+pub(crate) async fn lost_module_is_refused(cluster: &TestCluster) -> Result<()> {
+    const MODULES: &str = "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'";
+    let member = cluster.member("pg-0");
+    member.start();
+    cluster.wait_for_roles("the leader", "pg-0", None).await?;
+    let session = Session::open_database(&member.layout, "app", Duration::from_secs(60)).await?;
+    let modules: String = session.value("find the modules", MODULES, &[]).await?;
+    let module = member.layout.state_directory().join("own_module.so");
+    fs::copy(format!("{modules}/pg_trgm.so"), &module)?;
+    let function =
+        format!("CREATE FUNCTION public.show_trgm(text) RETURNS text[] LANGUAGE c AS '{}'", module.display());
+    session.batch("use the module", &function).await?;
+    member.kill();
+    fs::remove_file(&module)?;
+    member.start_with(&[(NEW_IMAGE_VARIABLE, "plain".to_owned())]);
+    until("the refusal", || {
+        let message = cluster.status()["lastRefusedImage"]["message"].to_string();
+        (message.contains("spec.image") && message.contains("own_module")).then_some(()).ok_or(message)
+    })
+    .await?;
+    ensure!(!is_open(member), "the member has admitted clients");
+
+    // A module that the previous image lacked too holds no image up.
+    member.kill();
+    member.start();
+    until("the note of the modules", || {
+        let note =
+            fs::read_to_string(member.layout.state_directory().join("modules.json")).unwrap_or_default();
+        note.contains("own_module").then_some(()).ok_or(note)
+    })
+    .await?;
+    member.kill();
+    fs::remove_file(member.layout.data().join("pg_hba.conf"))?;
+    member.start_with(&[(NEW_IMAGE_VARIABLE, "plain".to_owned())]);
+    wait_until_open(member).await
+}
+
 async fn expect_refusal(cluster: &TestCluster, member: &LocalMember) -> Result<()> {
     member.kill();
     // The running agent may already have noticed the made-up version.
@@ -69,7 +107,7 @@ fn is_open(member: &LocalMember) -> bool {
     rules.is_ok_and(|rules| rules.contains("hostssl all all all scram-sha-256"))
 }
 
-async fn wait_until_open(member: &LocalMember) -> Result<()> {
+pub(crate) async fn wait_until_open(member: &LocalMember) -> Result<()> {
     until("an open gate", || {
         is_open(member).then_some(()).ok_or_else(|| format!("{} is closed", member.name))
     })

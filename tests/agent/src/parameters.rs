@@ -1,6 +1,7 @@
 //! Tests that members keep working parameters to go back to.
 
 use anyhow::{Result, ensure};
+use api::names::NEW_IMAGE_VARIABLE;
 use serde_json::{Value, json};
 use tokio_postgres::{Config, NoTls};
 
@@ -33,18 +34,91 @@ pub(crate) async fn overridden_value_is_not_proven(cluster: &TestCluster) -> Res
     Ok(())
 }
 
-/// Returns the new generation of the settings.
+/// A new pod does not know of the refusal, and its closed gate hides the line from PostgreSQL.
+pub(crate) async fn wrong_hba_line_stays_refused(cluster: &TestCluster) -> Result<()> {
+    let leader = cluster.member("pg-0");
+    leader.start();
+    wait_until_proven(leader, "max_connections", "30").await?;
+    change_postgres(cluster, &json!({"hba": ["hostssl all all 127.0.0.5 scram-sha-256"]}));
+    wait_for_refusal(cluster, leader, "pg_hba.conf").await?;
+    leader.kill();
+    change_postgres(cluster, &json!({}));
+    leader.start();
+    wait_for_writes(cluster).await?;
+    wait_for_refusal(cluster, leader, "pg_hba.conf").await?;
+
+    // A new volume has no lines to go back to, so it needs the correction.
+    let standby = cluster.member("pg-1");
+    standby.start_with(&[(NEW_IMAGE_VARIABLE, "new".to_owned())]);
+    wait_for_status(cluster, standby, |status| status["parametersRefused"].is_string()).await?;
+    change_postgres(cluster, &json!({"hba": []}));
+    crate::collations::wait_until_open(standby).await?;
+    wait_until_proven(standby, "max_connections", "30").await?;
+
+    standby.kill();
+    std::fs::remove_file(standby.layout.state_directory().join("collations.json"))?;
+    change_postgres(cluster, &json!({"hba": ["hostssl all all all scram"]}));
+    standby.start_with(&[(NEW_IMAGE_VARIABLE, "newer".to_owned())]);
+    wait_for_refusal(cluster, standby, "pg_hba.conf").await?;
+    crate::collations::wait_until_open(standby).await
+}
+
+/// PostgreSQL takes any value for a library's parameter until it has loaded the library.
+pub(crate) async fn wrong_value_of_new_library_is_refused(cluster: &TestCluster) -> Result<()> {
+    const TRACK: &str = "pg_stat_statements.track";
+    let member = cluster.member("pg-0");
+    member.start();
+    wait_until_proven(member, "max_connections", "30").await?;
+    member.kill();
+    let libraries = ["pg_stat_statements"];
+    change_postgres(
+        cluster,
+        &json!({"sharedPreloadLibraries": libraries, "parameters": {TRACK: "everything"}}),
+    );
+    member.start();
+    wait_for_writes(cluster).await?;
+    wait_for_refusal(cluster, member, TRACK).await?;
+    set_parameter(cluster, TRACK, "all");
+    wait_until_proven(member, TRACK, "all").await?;
+
+    // Without the library a wrong value is even proven, so no earlier values are better.
+    member.kill();
+    change_postgres(cluster, &json!({"sharedPreloadLibraries": [], "parameters": {TRACK: "most"}}));
+    member.start();
+    wait_until_proven(member, TRACK, "most").await?;
+    member.kill();
+    change_postgres(cluster, &json!({"sharedPreloadLibraries": libraries}));
+    member.start();
+    wait_for_writes(cluster).await?;
+    wait_for_refusal(cluster, member, TRACK).await?;
+    set_parameter(cluster, TRACK, "top");
+    wait_until_proven(member, TRACK, "top").await
+}
+
+async fn wait_for_writes(cluster: &TestCluster) -> Result<()> {
+    // One acknowledgement of the previous server may still be on its way.
+    let earlier = cluster.writer.acknowledged() + 1;
+    until("writes", || {
+        (cluster.writer.acknowledged() > earlier).then_some(()).ok_or_else(|| cluster.status().to_string())
+    })
+    .await
+}
+
 fn set_parameter(cluster: &TestCluster, name: &str, value: &str) -> Value {
+    change_postgres(cluster, &json!({"parameters": {name: value}}))
+}
+
+/// Returns the new generation of the settings.
+fn change_postgres(cluster: &TestCluster, patch: &Value) -> Value {
     let generation = json!(cluster.settings().generation + 1);
-    cluster.change_settings(&json!({"generation": generation, "postgres": {"parameters": {name: value}}}));
+    cluster.change_settings(&json!({"generation": generation, "postgres": patch}));
     generation
 }
 
-async fn wait_for_refusal(cluster: &TestCluster, member: &LocalMember, library: &str) -> Result<()> {
+async fn wait_for_refusal(cluster: &TestCluster, member: &LocalMember, words: &str) -> Result<()> {
     let generation = json!(cluster.settings().generation);
     wait_for_status(cluster, member, |status| {
-        status["parametersRefused"].to_string().contains(library)
-            && status["observedGeneration"] == generation
+        status["parametersRefused"].to_string().contains(words) && status["observedGeneration"] == generation
     })
     .await?;
     let mut client = Config::new();

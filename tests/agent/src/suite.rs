@@ -48,6 +48,10 @@ pub(crate) fn main() -> ExitCode {
             on_new_cluster("withdrawn-drops", databases::drops::scenario).with_kind("long"),
             on_new_cluster("parameters-missing-library", parameters::missing_library_is_refused),
             on_new_cluster("parameters-overridden", parameters::overridden_value_is_not_proven),
+            on_new_cluster("wrong-hba-line", parameters::wrong_hba_line_stays_refused).with_kind("long"),
+            on_new_cluster("wrong-library-value", parameters::wrong_value_of_new_library_is_refused)
+                .with_kind("long"),
+            on_new_cluster("lost-module", collations::lost_module_is_refused).with_kind("long"),
             on_new_cluster("strangers", strangers::scenario),
             on_new_cluster("authority", authority::scenario),
             on_new_cluster("hba-secret", hba_secret::scenario),

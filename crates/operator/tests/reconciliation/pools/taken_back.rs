@@ -1,5 +1,6 @@
 //! Tests changes of the pods that a user or the operator takes back.
 
+use operator::dereference::pool_id::PoolId;
 use operator::validate::image_update::{ImageUpdate, allowed_update};
 use serde_json::{Value, json};
 
@@ -87,4 +88,69 @@ fn a_restart_that_was_rolled_back_admits_no_later_images() {
     assert!(matches!(allowed_update(&model.observe()), ImageUpdate::Postponed(_)));
     model.annotate("restarted-at", "2");
     assert_eq!(allowed_update(&model.observe()), ImageUpdate::All);
+}
+
+#[test]
+fn a_rollback_withholds_the_libraries_that_came_with_the_image() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"postgres": {"sharedPreloadLibraries": ["auto_explain"]}}));
+    model.settle();
+    let both = ["auto_explain", "pg_cron"];
+    model.edit(&json!({"image": "registry.test/cron:17", "postgres": {"sharedPreloadLibraries": both}}));
+    model.roll_back();
+    assert_eq!(model.step().settings.postgres.shared_preload_libraries, ["auto_explain"]);
+    model.annotate("restarted-at", "again");
+    assert_eq!(model.step().settings.postgres.shared_preload_libraries, both);
+}
+
+#[test]
+fn a_pod_that_keeps_failing_with_the_last_good_template_gets_the_correction() {
+    let mut model = Model::with_pools(&json!([]));
+    model.break_pod("pg-2", unready_since(LONG_AGO));
+    model.edit(&json!({"image": "registry.test/right:17"}));
+    model.step();
+    model.cluster.status.as_mut().unwrap().members =
+        vec![parse(json!({"name": "pg-2", "problemCode": "OperationFails"}))];
+    model.step();
+    assert_eq!(model.deleted, ["pg-2"]);
+}
+
+#[test]
+fn buffers_do_not_grow_without_the_memory_that_came_with_them() {
+    let sized = |memory: &str, buffers: &str, timeout: &str| {
+        json!({"resources": {"limits": {"memory": memory}},
+            "postgres": {"parameters": {"shared_buffers": buffers, "lock_timeout": timeout}}})
+    };
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&sized("512Mi", "100MB", "1s"));
+    model.settle();
+    model.lead("pg-0");
+    model.settle();
+    model.deleted.clear();
+    model.edit(&sized("4Gi", "1GB", "2s"));
+    let refused = model.decide().members_after_refusal(&model.observe(), &[PoolId::Default].into());
+    model.roll_back();
+    for members in [refused, model.step()] {
+        let parameters = members.settings.postgres.parameters;
+        assert_eq!(parameters["shared_buffers"], "100MB");
+        assert_eq!(parameters["lock_timeout"], "2s");
+    }
+    model.edit(&sized("4Gi", "120MB", "2s"));
+    assert_eq!(model.step().settings.postgres.parameters["shared_buffers"], "120MB");
+}
+
+#[test]
+fn no_pod_is_replaced_while_its_successor_would_lack_the_hba_secret() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"postgres": {"hbaSecret": {"name": "ldap"}}}));
+    model.annotate("restarted-at", "now");
+    let report =
+        json!({"name": "pg-0", "parametersRefused": "missing", "parametersRefusedCode": "HbaSecret"});
+    for _ in 0..5 {
+        model.cluster.status.as_mut().unwrap().members[0] = parse(report.clone());
+        model.step();
+    }
+    assert!(model.deleted.is_empty(), "{:?}", model.deleted);
+    model.settle();
+    assert_eq!(model.deleted.len(), 3);
 }
