@@ -29,8 +29,10 @@ use crate::snapshot::MemberPod;
 use crate::world::{E2eWorld, merge_patch};
 use links::{Direction, Unreachable};
 
-pub(crate) use disk::MemberDisk;
+pub(crate) use disk::{MemberDisk, pin_claim};
 pub(crate) use fault::{Expected, Fault, FaultSequence};
+pub(crate) use links::{block_store, silence_dns};
+pub(crate) use operator::crash_operator;
 pub(crate) use processes::{exec, kill_container};
 pub(crate) use victim::{OperatorDeployment, Victim};
 pub(crate) use volumes::SmallDisk;
@@ -54,6 +56,10 @@ pub(crate) struct ActiveFaults {
     slow_nodes: BTreeSet<String>,
     /// The PersistentVolumes that hang or are slow.
     hindered_volumes: BTreeSet<String>,
+    /// The namespace and name of each claim that a finalizer keeps while its volume hangs.
+    pinned_claims: BTreeSet<(String, String)>,
+    /// The namespaces whose S3 server is blocked.
+    blocked_stores: BTreeSet<String>,
     nodes_with_failed_volumes: BTreeSet<String>,
     /// The namespace and name of each Lease whose record was edited.
     edited_records: BTreeSet<(String, String)>,
@@ -386,6 +392,12 @@ pub(crate) async fn end_all(world: &E2eWorld) -> Result<()> {
     }
     for node in active.nodes_without_power.union(&active.nodes_with_failed_volumes) {
         outcomes.push(world.rig(&["node", "start", node]).await.map(drop));
+    }
+    for (namespace, claim) in active.pinned_claims {
+        outcomes.push(disk::release_claim(world, &namespace, &claim).await);
+    }
+    for namespace in active.blocked_stores {
+        outcomes.push(links::unblock_store(world, &namespace).await);
     }
     for (namespace, lease) in active.edited_records {
         outcomes.push(objects::delete_record(world, &namespace, &lease).await);

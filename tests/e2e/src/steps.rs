@@ -3,7 +3,7 @@
 use anyhow::{Context, Result};
 use api::PostgresCluster;
 use k8s_openapi::api::core::v1::Secret;
-use kube::api::{Patch, PatchParams};
+use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, HEAL_TIMEOUT, merge};
@@ -77,6 +77,22 @@ pub(crate) async fn set_secret(world: &E2eWorld, namespace: &str, name: &str, da
     let applied =
         secrets.patch(name, &PatchParams::apply("matriarch-e2e").force(), &Patch::Apply(secret)).await;
     applied.map(drop).with_context(|| format!("write the Secret {name}"))
+}
+
+pub(crate) async fn read_secret(world: &E2eWorld, namespace: &str, name: &str, key: &str) -> Result<String> {
+    let mut data = world.api::<Secret>(namespace).get(name).await?.data.unwrap_or_default();
+    let bytes = data.remove(key).with_context(|| format!("{name} has no {key}"))?;
+    String::from_utf8(bytes.0).with_context(|| format!("{key} of {name}"))
+}
+
+pub(crate) async fn delete_if_present<K>(api: &Api<K>, name: &str) -> Result<()>
+where
+    K: Clone + serde::de::DeserializeOwned + std::fmt::Debug,
+{
+    match api.delete(name, &DeleteParams::default()).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        deleted => deleted.map(drop).with_context(|| format!("delete {name}")),
+    }
 }
 
 /// Adds pod-level defaults that satisfy the `restricted` Pod Security profile and run the pod as the

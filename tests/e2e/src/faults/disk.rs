@@ -1,9 +1,15 @@
 //! Hurts a member's volume with `rig volume`.
 
 use anyhow::Result;
+use api::names;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::api::{Patch, PatchParams};
+use serde_json::json;
 
 use super::{Victim, volumes};
 use crate::world::E2eWorld;
+
+const FINALIZER: &str = "rig.test/hung";
 
 /// A volume of the storage class [`Self::CLASS`].
 #[derive(Debug)]
@@ -55,5 +61,23 @@ impl MemberDisk {
 
     async fn run(&self, world: &E2eWorld, action: &[&str]) -> Result<()> {
         world.rig(&[&["volume", self.volume.as_str()], action].concat()).await.map(drop)
+    }
+}
+
+/// Keeps a member's claim until the faults end, because the rig cannot thaw a volume that was deleted while
+/// it hung. Fails if the claim is being deleted already.
+pub(crate) async fn pin_claim(world: &E2eWorld, member: &Victim) -> Result<()> {
+    let claim = names::data_claim(&member.pod);
+    world.active_faults.borrow_mut().pinned_claims.insert((member.namespace.clone(), claim.clone()));
+    let change = Patch::Strategic(json!({"metadata": {"finalizers": [FINALIZER]}}));
+    let claims = world.api::<PersistentVolumeClaim>(&member.namespace);
+    Ok(claims.patch(&claim, &PatchParams::default(), &change).await.map(drop)?)
+}
+
+pub(super) async fn release_claim(world: &E2eWorld, namespace: &str, claim: &str) -> Result<()> {
+    let change = Patch::Strategic(json!({"metadata": {"$deleteFromPrimitiveList/finalizers": [FINALIZER]}}));
+    match world.api::<PersistentVolumeClaim>(namespace).patch(claim, &PatchParams::default(), &change).await {
+        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
+        released => Ok(released.map(drop)?),
     }
 }

@@ -1,9 +1,11 @@
 //! Drops or slows down the packets of a node, including those of its pods. A filter drops either all packets
-//! in one direction, or the packets to and from certain addresses.
+//! in one direction, or the packets to and from certain addresses, or those for DNS or a store.
 
 use anyhow::{Context, Result, ensure};
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 
+use crate::policies::Denial;
+use crate::scenarios::backup::store;
 use crate::world::E2eWorld;
 
 const TABLE: &str = "matriarch_fault";
@@ -75,4 +77,37 @@ pub(super) async fn remove_filter(world: &E2eWorld, node: &str) -> Result<()> {
     // Add the table first, because nft fails when it deletes a table that does not exist.
     let rules = format!("add table inet {TABLE}; delete table inet {TABLE}");
     world.rig(&["shell", node, "nft", &rules]).await.map(drop)
+}
+
+/// Drops the queries of all pods to the name server.
+pub(crate) async fn silence_dns(world: &E2eWorld) -> Result<()> {
+    let rules = format!(
+        "add table inet {TABLE}; \
+         add chain inet {TABLE} names {{ type filter hook prerouting priority -350; }}; \
+         add rule inet {TABLE} names udp dport 53 drop; add rule inet {TABLE} names tcp dport 53 drop"
+    );
+    for node in world.nodes().await? {
+        world.active_faults.borrow_mut().filtered_nodes.insert(node.clone());
+        world.rig(&["shell", &node, "nft", &rules]).await?;
+    }
+    Ok(())
+}
+
+/// Makes the S3 server of this namespace refuse or ignore its clients, also on open connections.
+pub(crate) async fn block_store(world: &E2eWorld, namespace: &str, denial: Denial) -> Result<()> {
+    let verdict = match denial {
+        Denial::Drop => "drop",
+        Denial::Reject => "reject with tcp reset",
+    };
+    let command = format!(
+        "nft 'add table inet {TABLE}; add chain inet {TABLE} in {{ type filter hook input priority 0; }}; \
+         add rule inet {TABLE} in tcp dport 7070 {verdict}'"
+    );
+    world.active_faults.borrow_mut().blocked_stores.insert(namespace.to_owned());
+    store::run_beside(world, namespace, &command).await
+}
+
+pub(super) async fn unblock_store(world: &E2eWorld, namespace: &str) -> Result<()> {
+    let command = format!("nft 'add table inet {TABLE}; delete table inet {TABLE}'");
+    store::run_beside(world, namespace, &command).await
 }

@@ -11,6 +11,7 @@ use kube::api::{Api, DeleteParams};
 use serde_json::json;
 
 use super::Victim;
+use crate::steps::delete_if_present;
 use crate::world::{E2eWorld, merge_patch};
 
 /// No host has this address, because its range is reserved for documentation.
@@ -48,11 +49,7 @@ pub(super) async fn add_selector(world: &E2eWorld, victim: &Victim) -> Result<()
 
 /// Deletes the Lease that holds the record. The test need not undo this: the operator restores the Lease.
 pub(super) async fn delete_record(world: &E2eWorld, namespace: &str, lease: &str) -> Result<()> {
-    let leases: Api<Lease> = world.api(namespace);
-    match leases.delete(lease, &DeleteParams::default()).await {
-        Err(kube::Error::Api(status)) if status.code == 404 => Ok(()),
-        deleted => deleted.map(drop).context("delete the record"),
-    }
+    delete_if_present(&world.api::<Lease>(namespace), lease).await
 }
 
 /// Changes a number in the record. Unlike a write by a member, this does not increase `generation`.

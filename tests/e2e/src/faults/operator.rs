@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{Api, ListParams, Patch, PatchParams};
 use serde_json::json;
 
+use super::OperatorDeployment;
 use crate::cluster::HEAL_TIMEOUT;
 use crate::scenarios::control::wait_for_rollout;
 use crate::wait;
@@ -50,4 +51,24 @@ pub(super) async fn kill(world: &E2eWorld, program: &str) -> Result<()> {
     }
     ensure!(killed > 0, "no process of {program} on any node");
     Ok(())
+}
+
+/// Kills each replica of Matriarch's operator, and waits until all are ready again.
+pub(crate) async fn crash_operator(world: &E2eWorld) -> Result<()> {
+    let deployment = OperatorDeployment::find(world).await?;
+    let pods = world.api::<Pod>(&deployment.namespace);
+    let of_operator = ListParams::default().labels("app.kubernetes.io/name=matriarch-operator");
+    let list_containers = async || {
+        let statuses = pods.list(&of_operator).await?.into_iter().filter_map(|pod| pod.status);
+        anyhow::Ok(statuses.filter_map(|it| it.container_statuses).flatten().collect::<Vec<_>>())
+    };
+    let killed: Vec<_> = list_containers().await?.into_iter().map(|it| it.container_id).collect();
+    kill(world, &deployment.program).await?;
+    // After several kills in a row, the kubelet backs off for up to five minutes.
+    wait::until("the operator runs again", 2 * HEAL_TIMEOUT, async || {
+        let containers = list_containers().await?;
+        let are_new = containers.iter().all(|it| it.ready && !killed.contains(&it.container_id));
+        wait::when(are_new, || format!("{containers:?}"))
+    })
+    .await
 }

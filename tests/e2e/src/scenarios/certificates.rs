@@ -5,10 +5,9 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use api::conditions;
 use api::names::{self, labels};
-use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
 use crate::client::{ClientOptions, ClientPod, ensure_none_failed};
@@ -17,6 +16,7 @@ use crate::faults::Fault;
 use crate::judge;
 use crate::scenarios::control::start_times;
 use crate::scenarios::failover;
+use crate::steps::read_secret;
 use crate::wait;
 use crate::world::{E2eWorld, now};
 
@@ -74,20 +74,12 @@ pub(super) async fn replace_authority(world: &E2eWorld, cluster: &Cluster) -> Re
 
 /// Returns the certificate of the authority that currently signs.
 async fn authority(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
-    read_ca_bundle(world, cluster, &names::ca_secret(&cluster.name)).await
+    read_secret(world, &cluster.namespace, &names::ca_secret(&cluster.name), "ca.crt").await
 }
 
 /// Returns the bundle of authorities that clients trust.
 async fn trusted(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
-    read_ca_bundle(world, cluster, &names::app_secret(&cluster.name)).await
-}
-
-async fn read_ca_bundle(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<String> {
-    let key = "ca.crt";
-    let secret = world.api::<Secret>(&cluster.namespace).get(name).await?;
-    let data = secret.data.with_context(|| format!("{name} is empty"))?;
-    let bytes = data.get(key).with_context(|| format!("{name} has no {key}"))?;
-    String::from_utf8(bytes.0.clone()).with_context(|| format!("{key} of {name}"))
+    read_secret(world, &cluster.namespace, &names::app_secret(&cluster.name), "ca.crt").await
 }
 
 fn certificates(pem: &str) -> usize {

@@ -97,7 +97,7 @@ pub(crate) async fn request(world: &E2eWorld, cluster: &Cluster, to: i32, option
 
 /// PostgreSQL 15.20 and 17.12 give columns the option `pg_attver`. The rig's 18 and 19 were released earlier and
 /// refuse it, also in a plain `pg_upgrade`. Remove this when they have caught up.
-async fn forget_column_versions(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+pub(crate) async fn forget_column_versions(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let forget = "UPDATE pg_attribute SET attoptions = NULL WHERE attrelid >= 16384 AND attoptions::text LIKE '{pg_attver=%'";
     let leader = cluster.leader(world).await?;
     for database in sql(world, cluster, "SELECT datname FROM pg_database WHERE datallowconn").await?.lines() {

@@ -15,6 +15,8 @@ use super::{
     RESTORE_TIMEOUT, archive_all, begin_restore, expect_condition, request_backup, sql, start_cluster, store,
 };
 use crate::cluster::Cluster;
+use crate::faults;
+use crate::policies::Denial;
 use crate::world::E2eWorld;
 
 const DRILL_TIME: Duration = Duration::from_secs(300);
@@ -64,10 +66,9 @@ pub(crate) async fn restore_through_outages(world: &E2eWorld) -> Result<()> {
     let copy = begin_restore(world, &original, "copy", store::s3(), &json!({})).await?;
 
     expect_condition(world, &copy, types::READY, "False", "copying the backup: ").await?;
-    let reset = "add table inet e2e; add chain inet e2e in { type filter hook input priority 0; }; add rule inet e2e in tcp dport 7070 reject with tcp reset";
-    store::run_beside(world, namespace, &format!("nft '{reset}'")).await?;
+    faults::block_store(world, namespace, Denial::Reject).await?;
     watch_outage(world, &copy, "copying the backup").await?;
-    store::run_beside(world, namespace, "nft delete table inet e2e").await?;
+    faults::end_all(world).await?;
 
     expect_condition(world, &copy, types::READY, "False", "replaying the archive: ").await?;
     let services = world.api::<Service>(namespace);
