@@ -80,6 +80,11 @@ impl Expected {
         self.sites.len() > 1
     }
 
+    /// The index of the standby site.
+    pub(crate) fn partner(&self) -> Option<usize> {
+        self.has_partner().then(|| 1 - self.active)
+    }
+
     /// How many more members may run.
     pub(crate) fn room(&self) -> u64 {
         MOST_MEMBERS.saturating_sub(self.sites.iter().map(ExpectedSite::members).sum())

@@ -125,6 +125,15 @@ impl Life<'_> {
         }
     }
 
+    /// Repeats a step that the round's other entry can make fail for a while.
+    pub(crate) async fn retry<T>(&self, what: &str, step: impl AsyncFn() -> Result<T>) -> Result<T> {
+        self.until(what, async || step().await.map(Ok)).await
+    }
+
+    pub(crate) async fn object_at(&self, site: usize) -> Result<api::PostgresCluster> {
+        Ok(self.world.api(&self.cluster_at(site).namespace).get(CLUSTER).await?)
+    }
+
     /// Applies a merge patch to the spec of the active site, and notes how to take it back.
     pub(crate) async fn edit(&self, change: &Value) -> Result<()> {
         let site = self.expect(|expected| {
@@ -164,9 +173,13 @@ impl Life<'_> {
 
     /// Follows an operation of the plugin at the active site, which must succeed or give a reason.
     pub(crate) async fn operate(&self, arguments: &[&str]) -> Result<Effect> {
+        self.operate_at(self.expected().active, arguments).await
+    }
+
+    pub(crate) async fn operate_at(&self, site: usize, arguments: &[&str]) -> Result<Effect> {
         self.say(format!("kubectl matriarch {}", arguments.join(" ")));
         let bounded = [arguments, &["--timeout", "8m"]].concat();
-        let answer = self.plugin_at(self.expected().active, &bounded).await?;
+        let answer = self.plugin_at(site, &bounded).await?;
         match (answer.code, answer.stderr.lines().last()) {
             (Some(0 | 3), _) => Ok(Effect::Taken),
             (Some(1), Some(reason)) => Ok(Effect::Refused(reason.to_owned())),

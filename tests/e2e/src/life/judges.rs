@@ -1,7 +1,8 @@
 //! Judges a cluster after each round of its life, when the faults have ended.
 //!
 //! 1. `settled`: the cluster is as its manifest says, and every member follows the primary.
-//! 2. `rows`: every member and the subscriber have each acknowledged row once.
+//! 2. `rows`: every member and the subscriber have each acknowledged row once. So has the
+//!    standby site, which `partner` judges.
 //! 3. `judge::status`: the clients never contradicted the status for long.
 //! 4. `calm`: a round without a fault had no failover, clone or restart.
 //! 5. `backups`: WAL reaches each repository, and a drawn moment can be restored.
@@ -10,6 +11,7 @@
 mod backups;
 mod calm;
 mod logs;
+mod partner;
 mod patience;
 mod piles;
 mod rows;
@@ -67,6 +69,7 @@ impl Judges {
         Box::pin(rows::wait_for_writes(world, cluster, clients, settled_at)).await?;
         Box::pin(ensure_members_have_rows(world, cluster, clients, settled_at)).await?;
         Box::pin(rows::ensure_subscriber_has_rows(world, clients, settled_at)).await?;
+        Box::pin(partner::ensure_follows(life)).await?;
         if is_last || (round.number > 0 && round.number.is_multiple_of(ROUNDS_PER_RESTORE)) {
             let dice = Dice::new(life.seed.rotate_left(32) ^ round.number as u64).below(u64::MAX);
             Box::pin(backups::ensure_restorable(world, cluster, clients, dice)).await?;

@@ -1,7 +1,7 @@
 //! Draws the first manifest, and creates the cluster with all that it needs.
 
 use anyhow::{Context, Result};
-use api::{PostgresDatabase, PostgresRole};
+use api::{PostgresDatabase, PostgresRole, names};
 use k8s_openapi::api::core::v1::Node;
 use kube::Api;
 use kube::api::{Patch, PatchParams};
@@ -9,14 +9,14 @@ use serde_json::{Value, json};
 
 use super::Life;
 use super::dice::Dice;
-use super::expected::{CLUSTER, Expected, ExpectedSite, ObjectStore};
+use super::expected::{CLUSTER, Expected, ExpectedSite, MOST_MEMBERS, ObjectStore};
 use crate::cluster::{Cluster, merge};
 use crate::scenarios::backup::store;
-use crate::steps::set_secret;
+use crate::steps::{read_secret, set_secret};
 use crate::world::{E2eWorld, merge_patch};
 
 /// Draws the first state. It lacks the namespaces and the repositories, which [`create`] adds.
-pub(crate) fn draw_first_state(dice: &mut Dice, _has_partner: bool) -> Expected {
+pub(crate) fn draw_first_state(dice: &mut Dice, has_partner: bool) -> Expected {
     let mut spec = json!({
         "version": 17,
         "instances": dice.pick([2, 3, 3, 3]),
@@ -31,11 +31,7 @@ pub(crate) fn draw_first_state(dice: &mut Dice, _has_partner: bool) -> Expected 
         spec["proxy"] = json!({"mode": dice.pick(["session", "transaction"]), "gracePeriod": "10s"});
     }
     if dice.one_in(2) {
-        let pool = dice.pick([
-            json!({"name": "reporting", "role": "reporting"}),
-            json!({"name": "spare", "role": "spare"}),
-            json!({"name": "delayed", "role": "delayed", "delay": "1m"}),
-        ]);
+        let pool = dice.pick(possible_pools(has_partner));
         spec["pools"] = json!([pool]);
     }
     if dice.one_in(2) {
@@ -46,22 +42,61 @@ pub(crate) fn draw_first_state(dice: &mut Dice, _has_partner: bool) -> Expected 
     if has_subscriber {
         spec["logicalReplication"] = json!({"enabled": true});
     }
-    let repositories: &[&str] = if dice.one_in(3) { &["main", "second"] } else { &["main"] };
+    let repositories: &[&str] = if dice.one_in(3) || has_partner { &["main", "second"] } else { &["main"] };
     let store = |name: &&str| ObjectStore { repository: (*name).to_owned(), ..ObjectStore::default() };
     let manifest = json!({
         "apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster",
         "metadata": {"name": CLUSTER}, "spec": spec,
     });
-    Expected {
+    let mut expected = Expected {
         sites: vec![ExpectedSite { namespace: String::new(), manifest }],
         stores: repositories.iter().map(store).collect(),
         databases: (0..dice.below(3)).map(|number| format!("shop{number}")).collect(),
         has_subscriber,
         ..Expected::default()
+    };
+    if has_partner {
+        add_partner(&mut expected);
     }
+    expected
 }
 
-/// Starts the stores and the first site, and waits until its members are ready.
+/// A delayed standby rests at a standby site, so a pair of sites has none.
+pub(crate) fn possible_pools(has_partner: bool) -> Vec<Value> {
+    let mut pools =
+        vec![json!({"name": "reporting", "role": "reporting"}), json!({"name": "spare", "role": "spare"})];
+    if !has_partner {
+        pools.push(json!({"name": "delayed", "role": "delayed", "delay": "1m"}));
+    }
+    pools
+}
+
+/// Makes the drawn cluster the site `east`, and gives it the standby site `west` with two members.
+fn add_partner(expected: &mut Expected) {
+    let east = &mut expected.sites[0];
+    let site = json!({"name": "east", "partner": "west", "group": "first", "createsData": true});
+    // Slots do not move to another site, so nothing subscribes.
+    merge(&mut east.manifest["spec"], &json!({"site": site, "logicalReplication": null}));
+    if east.members() + 2 > MOST_MEMBERS {
+        east.manifest["spec"]["instances"] = json!(2);
+    }
+    let mut west = east.clone();
+    let site = json!({"name": "west", "partner": "east", "createsData": null});
+    merge(&mut west.manifest["spec"], &json!({"site": site, "instances": 2, "pools": null}));
+    expected.sites.push(west);
+}
+
+/// Copies the passwords as the manual says, and applies the standby site. The judges wait for it.
+async fn create_partner(life: &Life<'_>, partner: usize) -> Result<()> {
+    for name in [names::app_secret(CLUSTER), names::superuser_secret(CLUSTER)] {
+        let password = read_secret(life.world, &life.cluster().namespace, &name, "password").await?;
+        let namespace = life.cluster_at(partner).namespace;
+        set_secret(life.world, &namespace, &name, &json!({"password": password})).await?;
+    }
+    apply_site(life, partner).await
+}
+
+/// Starts the stores and the sites, and waits until the members of the active one are ready.
 pub(crate) async fn create(life: &Life<'_>) -> Result<()> {
     let world = life.world;
     let mut expected = life.expected();
@@ -80,7 +115,11 @@ pub(crate) async fn create(life: &Life<'_>) -> Result<()> {
     life.expect(|state| *state = expected);
     apply_site(life, 0).await?;
     let is_whole = async || Ok(life.snapshot().await?.deficiency(electable).map_or(Ok(()), Err));
-    life.until("the new cluster is whole", is_whole).await
+    life.until("the new cluster is whole", is_whole).await?;
+    match life.expected().partner() {
+        Some(partner) => create_partner(life, partner).await,
+        None => Ok(()),
+    }
 }
 
 /// The retention is so short that a few backups expire the first one.
@@ -117,8 +156,17 @@ pub(crate) async fn apply_site(life: &Life<'_>, site: usize) -> Result<()> {
             "apiVersion": manifest["apiVersion"], "kind": "PostgresRole",
             "metadata": {"name": name}, "spec": {"cluster": {"name": CLUSTER}},
         });
+        // A takeover would change a password that each site has generated for itself.
+        if expected.has_partner() {
+            let secret = format!("{name}-password");
+            set_secret(life.world, namespace, &secret, &json!({"password": "only-for-tests"})).await?;
+            object["spec"]["passwordSecret"] = json!({"name": secret});
+        }
         life.world.api::<PostgresRole>(namespace).patch(name, &parameters, &Patch::Apply(&object)).await?;
-        merge(&mut object, &json!({"kind": "PostgresDatabase", "spec": {"owner": name}}));
+        merge(
+            &mut object,
+            &json!({"kind": "PostgresDatabase", "spec": {"owner": name, "passwordSecret": null}}),
+        );
         let databases = life.world.api::<PostgresDatabase>(namespace);
         databases.patch(name, &parameters, &Patch::Apply(&object)).await?;
     }

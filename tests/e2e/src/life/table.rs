@@ -1,16 +1,36 @@
 //! Lists the operations and faults that a round can draw, and the pairs that it never draws.
 
+mod comebacks;
 mod crashes;
+mod edits;
+mod losses;
+mod never_drawn;
+mod outages;
+mod removal;
 mod routine;
+mod secrets;
+mod sites;
+mod upgrade;
+mod volumes;
 
 use anyhow::Result;
 
 use super::Life;
-use super::entry::{Entry, NeverDrawn};
+use super::entry::Entry;
+pub(crate) use never_drawn::NEVER_DRAWN;
 
-const PARTS: &[&[Entry]] = &[routine::ENTRIES, crashes::ENTRIES];
-
-pub(crate) const NEVER_DRAWN: &[NeverDrawn] = &[];
+const PARTS: &[&[Entry]] = &[
+    routine::ENTRIES,
+    edits::ENTRIES,
+    volumes::ENTRIES,
+    secrets::ENTRIES,
+    upgrade::ENTRIES,
+    comebacks::ENTRIES,
+    sites::ENTRIES,
+    crashes::ENTRIES,
+    losses::ENTRIES,
+    outages::ENTRIES,
+];
 
 pub(crate) fn entries() -> impl Iterator<Item = &'static Entry> {
     PARTS.iter().copied().flatten()

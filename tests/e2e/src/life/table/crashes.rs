@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 
+use crate::cluster::Cluster;
 use crate::faults::Fault;
 use crate::life::Life;
 use crate::life::dice::Dice;
@@ -52,9 +53,19 @@ fn draw_crash(dice: &mut Dice) -> Fault {
 
 /// The round's operation may just have stopped the victim, so a fault that finds none is no failure.
 pub(super) async fn hit(life: &Life<'_>, fault: Fault, victim: Option<&MemberPod>) -> Effect {
+    hit_in(life, &life.cluster(), fault, victim).await
+}
+
+/// Like [`hit`], at either site.
+pub(super) async fn hit_in(
+    life: &Life<'_>,
+    cluster: &Cluster,
+    fault: Fault,
+    victim: Option<&MemberPod>,
+) -> Effect {
     let Some(victim) = victim else { return Effect::Missed("there is no such member".to_owned()) };
     life.say(format!("fault {} on {}", fault.name(), victim.name));
-    match Box::pin(fault.inject(life.world, &life.cluster(), victim)).await {
+    match Box::pin(fault.inject(life.world, cluster, victim)).await {
         Ok(()) => Effect::Taken,
         Err(error) => Effect::Missed(format!("{error:#}")),
     }
