@@ -124,7 +124,7 @@ pub(crate) fn common_name(name: &str) -> DistinguishedName {
 #[cfg(test)]
 mod tests {
     use super::Authority;
-    use crate::{Leaf, needs_renewal, validity};
+    use crate::{Bundle, Leaf, needs_renewal, validity, verify_foreign_certificate};
     use jiff::{SignedDuration, Timestamp};
 
     fn now() -> Timestamp {
@@ -147,6 +147,28 @@ mod tests {
     fn a_certificate_with_another_key_is_refused() {
         let (one, two) = (authority(), authority());
         assert!(Authority::from_pem(one.certificate_pem(), two.key_pem()).is_err());
+    }
+
+    #[test]
+    fn no_error_quotes_a_key_that_has_lost_its_line_breaks() {
+        let made = authority();
+        let certificate = made.certificate_pem();
+        let key = made.key_pem();
+        let secret = key.lines().nth(2).unwrap();
+        let decimal = format!("{:?}", secret.as_bytes());
+        for separator in [" ", "\\n", ""] {
+            let flat = key.replace('\n', separator);
+            let combined = format!("{key}{certificate}").replace('\n', separator);
+            let truncated = format!("-----BEGIN CERTIFICATE----- {flat}");
+            for error in [
+                format!("{:?}", Authority::from_pem(certificate, &flat).unwrap_err()),
+                format!("{:?}", Authority::from_pem(&combined, key).unwrap_err()),
+                format!("{:?}", verify_foreign_certificate(&combined, key, certificate, now()).unwrap_err()),
+                format!("{:?}", Bundle::from_pem(&truncated).unwrap_err()),
+            ] {
+                assert!(!error.contains(secret) && !error.contains(decimal.trim_matches(['[', ']'])));
+            }
+        }
     }
 
     #[test]

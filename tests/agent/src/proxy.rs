@@ -81,6 +81,8 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("commits-unlogged", |it| Box::pin(commits::a_lost_commit_without_wal_is_no_success(it))),
     ("pooling-many", |it| Box::pin(protocol::pooling::many_clients_share_few_connections(it))),
     ("pooling-full", |it| Box::pin(protocol::pooling::pools_share_what_the_server_allows(it))),
+    ("pooling-now", |it| Box::pin(protocol::pooling::a_new_statement_gets_no_earlier_time(it))),
+    ("pooling-role-limit", |it| Box::pin(protocol::pooling::a_roles_limit_spares_other_pools(it))),
     ("pooling-options", |it| Box::pin(pool_upkeep::the_order_of_options_makes_no_new_pool(it))),
     ("pooling-leaving", |it| {
         Box::pin(pool_upkeep::a_client_that_leaves_during_its_census_returns_its_connection(it))

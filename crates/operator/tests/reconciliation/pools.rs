@@ -20,6 +20,7 @@ use crate::{
     status::write_route,
 };
 
+mod endangered_volumes;
 mod growth;
 mod life_cycle;
 mod liveness;

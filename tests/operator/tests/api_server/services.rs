@@ -1,11 +1,13 @@
 //! The fields of `spec.services` for clients outside of Kubernetes.
 
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::api::core::v1::{ResourceQuota, Secret};
+use kube::api::PostParams;
 use operator::build::secrets::text;
 use serde_json::json;
 
-use crate::fixtures::{assert_refused, healthy_cluster};
-use crate::world::SERVICE;
+use crate::fixtures::{assert_refused, healthy_cluster, spec_with_instances};
+use crate::wait;
+use crate::world::{POD, SERVICE};
 
 /// Kubernetes chooses the lowest node ports last, so no other test has these.
 const SERVICES: [(&str, &str, u16); 4] = [
@@ -63,4 +65,20 @@ async fn services_are_published_and_only_the_user_deletes_one() {
     world.wait_until_healthy("pg").await;
     assert_eq!(world.get(&SERVICE, "pg-pgwrite").await.unwrap()["spec"]["type"], "ClusterIP");
     assert_eq!(world.pod_uids("pg").await, members);
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_forbidden_service_change_is_reported_and_holds_back_no_member() {
+    let (world, _operator, _agents) = healthy_cluster("service-quota", spec_with_instances(1)).await;
+    let quota = json!({"metadata": {"name": "none"}, "spec": {"hard": {"services.loadbalancers": "0"}}});
+    let quotas = world.api::<ResourceQuota>();
+    quotas.create(&PostParams::default(), &serde_json::from_value(quota).unwrap()).await.unwrap();
+    wait::until("the quota", async || {
+        quotas.get("none").await.unwrap().status.and_then(|it| it.used).ok_or(())
+    })
+    .await;
+    world.edit("pg", json!({"instances": 2, "services": {"write": {"type": "LoadBalancer"}}})).await;
+    world.wait_for_condition("pg", "SpecValid", "False", &["pg-pgwrite", "exceeded quota"]).await;
+    world.wait_for_object(&POD, "pg-1").await;
 }

@@ -108,6 +108,53 @@ pub(crate) async fn pools_share_what_the_server_allows(cluster: &ProxiedCluster)
     Ok(())
 }
 
+pub(crate) async fn a_roles_limit_spares_other_pools(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    let admin = cluster.admin().await?;
+    let password = admin.text("SELECT rolpassword FROM pg_authid WHERE rolname = 'app'").await?;
+    admin
+        .batch_execute(&format!("CREATE ROLE limited LOGIN CONNECTION LIMIT 1 PASSWORD '{password}'"))
+        .await?;
+    let proxy = cluster.start_proxy(0, &["--pool-size=2"]).await?;
+    let bystanders = [cluster.client().await?, cluster.client().await?];
+    for sql in ["BEGIN; SELECT 1", "COMMIT"] {
+        for client in &bystanders {
+            client.batch_execute(sql).await?;
+        }
+    }
+    let holder = SqlClient::connect(proxy.address, "limited").await?;
+    let waiter = SqlClient::connect(proxy.address, "limited").await?;
+    holder.batch_execute("BEGIN; SELECT 1").await?;
+    let waited = tokio::time::timeout(std::time::Duration::from_secs(4), waiter.text(BACKEND)).await;
+    ensure!(waited.is_err() && metric(&proxy, "server_login_failures_total").await? > 0);
+    let left = admin.text("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'").await?;
+    ensure!(left == "2", "{left} connections of the other role are left");
+    Ok(())
+}
+
+/// PostgreSQL turns `'now'` into a constant when it parses a statement.
+pub(crate) async fn a_new_statement_gets_no_earlier_time(cluster: &ProxiedCluster) -> Result<()> {
+    const HOLD: &str = "BEGIN; SELECT 1";
+    cluster.start_leader().await?;
+    cluster.start_proxy(0, &["--pool-size=2"]).await?;
+    // These two make each client prepare on one connection, and execute on the other.
+    let first_holder = cluster.client().await?;
+    let second_holder = cluster.client().await?;
+    second_holder.batch_execute(HOLD).await?;
+    for turn in 1..=2 {
+        let client = cluster.client().await?;
+        let before = client.text("SELECT now()").await?;
+        let statement = client.prepare("SELECT 'now'::timestamptz >= $1::text::timestamptz").await?;
+        first_holder.batch_execute(HOLD).await?;
+        second_holder.batch_execute("COMMIT").await?;
+        let is_fresh: bool = client.query_one(&statement, &[&before]).await?.get(0);
+        ensure!(is_fresh, "client {turn} got a time before {before}");
+        second_holder.batch_execute(HOLD).await?;
+        first_holder.batch_execute("COMMIT").await?;
+    }
+    Ok(())
+}
+
 pub(crate) async fn many_clients_share_few_connections(cluster: &ProxiedCluster) -> Result<()> {
     const CLIENTS: usize = 10_000;
     /// The usual password with one round of hashing. PostgreSQL 15 lacks `scram_iterations`.
