@@ -132,7 +132,8 @@ mod tests {
             "apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster", "metadata": {},
             "spec": {"storage": {"size": "1Gi"}},
             "status": {"phase": "Healthy", "lastFailover": {
-                "from": "pg-0", "to": "pg-1", "at": "2026-12-24T15:30:00Z", "reason": code, "reasonCode": code,
+                "from": "pg-0", "to": "pg-1", "at": "2026-12-24T15:30:00Z",
+                "reason": code, "reasonCode": code,
             }},
         }))
         .unwrap()

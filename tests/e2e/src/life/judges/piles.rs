@@ -40,12 +40,13 @@ const MEMBER_BOUNDS: [(&str, usize); 8] = [
 /// An idle member may log this many lines, and one more each second.
 const IDLE_LINES: u64 = 40;
 
-/// Prints lines of a name and a value. The arguments are the volume, the agent's private files and [`QUERY`].
+/// Prints lines of a name and a value. The arguments are the volume, the agent's private files, [`QUERY`]
+/// and the agent's program.
 const MEASURE: &str = r#"
     data=$(readlink -f "$1/pgdata")
     stat -c 'directory %i/%W' "$data"
     for process in /proc/[0-9]*; do
-        read -r name < $process/comm && [ "$name" = matriarch-agent ] || continue
+        [ $process/exe -ef "$4" ] || continue
         echo agent_descriptors $(ls $process/fd | wc -l)
         sed -n 's/^RssAnon:[^0-9]*\([0-9]*\).*/agent_heap_kib \1/p' $process/status
     done
@@ -54,7 +55,8 @@ const MEASURE: &str = r#"
     echo files_beside_data $(find "$1" "$2" /tmp \( -path "$data" -o -name diverged -o -name spool \) -prune \
         -o -type f -print | wc -l)
     psql -XAt -F ' ' -U postgres -c "$3""#;
-const QUERY: &str = "SELECT 'physical_slots', count(*) FROM pg_replication_slots WHERE slot_type = 'physical' \
+const QUERY: &str = "SELECT 'physical_slots', count(*) FROM pg_replication_slots \
+        WHERE slot_type = 'physical' \
     UNION ALL SELECT 'logical_slots', count(*) FROM pg_replication_slots WHERE slot_type = 'logical' \
     UNION ALL SELECT 'other_files_in_wal', count(*) FROM pg_ls_waldir() \
         WHERE name !~ '^[0-9A-F]{24}|history$' \
@@ -68,7 +70,7 @@ pub(super) async fn ensure_bounded(
     cluster: &Cluster,
     seen: &ClusterSnapshot,
 ) -> Result<BTreeMap<String, String>> {
-    let command = ["sh", "-c", MEASURE, "sh", paths::VOLUME, paths::TLS, QUERY];
+    let command = ["sh", "-c", MEASURE, "sh", paths::VOLUME, paths::TLS, QUERY, paths::AGENT];
     let mut directories = BTreeMap::new();
     for member in seen.pods() {
         // The agent may still be cleaning up after the round.

@@ -44,8 +44,9 @@ pub(super) async fn keep_watching(world: &E2eWorld, judges: &Judges, directory: 
             }
             Some(cluster) = clusters.next() => {
                 judges.incidents.borrow_mut().observe_cluster(&cluster);
-                let state =
-                    json!({"annotations": cluster.annotations(), "spec": cluster.spec, "status": cluster.status});
+                let state = json!({
+                    "annotations": cluster.annotations(), "spec": cluster.spec, "status": cluster.status,
+                });
                 append(directory, &cluster, &format!("{}.states", cluster.name_any()), &state)
             }
             Some(event) = events.next() => {
