@@ -165,5 +165,6 @@ async fn silence_dns(life: &Life<'_>, dice: Dice) -> Result<Effect> {
 
 async fn stop_api(life: &Life<'_>, dice: Dice) -> Result<Effect> {
     faults::stop_api(life.world).await?;
-    hold(life, dice, [4, 10, 20], life.world.get("/version")).await
+    // After 15 s, a command of the plugin would end without knowing whether its request was stored.
+    hold(life, dice, [4, 8, 12], life.world.get("/version")).await
 }
