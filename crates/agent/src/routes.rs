@@ -8,10 +8,12 @@
 
 mod debounced_slice;
 pub(crate) mod desired;
+mod failed_writes;
 pub(crate) mod member_pods;
 pub(crate) mod own_pod;
 mod proxy_slice;
 pub(crate) mod route_drain;
+mod secondary_writes;
 mod slice_prefetch;
 mod slice_watches;
 
@@ -22,7 +24,7 @@ use api::settings::ServiceSettings;
 use ha::{Boot, Decision, Epoch, Instant, MemberName, RouteAction, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, Published, SliceState, Slices};
-use kubernetes::labels::{RoleLabel, set_role};
+use kubernetes::labels::RoleLabel;
 use kubernetes::pods::PodFacts;
 use kubernetes::rollback::RollbackDetector;
 use kubernetes::watch::{Lookup, WatchClient};
@@ -31,24 +33,19 @@ use tokio::task::JoinHandle;
 
 use crate::configuration::agent_config::AgentConfig;
 use crate::peers::MemberNotes;
-use crate::reporting::cluster_status;
 pub(crate) use crate::reporting::cluster_status::apply_status;
 use crate::reporting::last_failover::FailoverObserver;
 use crate::reporting::leaderless_status;
 use crate::reporting::leaderless_status::{LeaderlessStatus, ProblemsByMember};
 use debounced_slice::DebouncedSlice;
 use desired::{DesiredRoutes, ServingLeader};
+use failed_writes::{FailedWrites, WriteTarget};
 use own_pod::PodIdentity;
 use proxy_slice::ProxySlice;
 use slice_prefetch::SlicePrefetch;
 use slice_watches::SliceWatches;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
-/// In a new epoch, `pgread`, the labels and the status are written this long after `pgwrite`. Otherwise these
-/// API calls would compete with reconnecting clients for CPU time.
-const SECONDARY_WRITES_DELAY: Duration = Duration::from_millis(250);
-/// If the pod watch does not show a written label within this time, the label is written again.
-const LABEL_LAG: Duration = Duration::from_secs(2);
 
 pub(crate) struct RoutePublisher {
     calls: Calls,
@@ -56,8 +53,7 @@ pub(crate) struct RoutePublisher {
     watches: WatchClient,
     own_pod: PodIdentity,
     write: SliceWatches,
-    /// The running API call, with its name for the log.
-    running: Option<(&'static str, JoinHandle<anyhow::Result<CompletedCall>>)>,
+    running: Option<RunningCall>,
     not_before: Instant,
     slice_prefetch: SlicePrefetch,
     /// The last successful write of `pgwrite`. The protocol asks for it again until the watch shows it.
@@ -74,6 +70,21 @@ pub(crate) struct RoutePublisher {
     notes: BTreeMap<MemberName, MemberNotes>,
 }
 
+struct RunningCall {
+    /// The name in the log.
+    what: &'static str,
+    /// `None` if all other calls must wait for this one to succeed.
+    target: Option<WriteTarget>,
+    task: JoinHandle<anyhow::Result<CompletedCall>>,
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{service} was written by a later leader of epoch {by}")]
+struct SupersededSlice {
+    service: String,
+    by: Epoch,
+}
+
 #[derive(Debug, Default)]
 struct WrittenInEpoch {
     epoch: Epoch,
@@ -82,6 +93,7 @@ struct WrittenInEpoch {
     labels: BTreeMap<String, (String, Option<RoleLabel>, Instant)>,
     status: Option<api::PostgresClusterStatus>,
     has_emptied: bool,
+    failed: FailedWrites,
 }
 
 /// The value that `status.lastFailover` had before this member became the leader.
@@ -98,8 +110,8 @@ enum CompletedCall {
     WriteSlice(Epoch),
     Retraction,
     Emptied(Epoch),
-    /// With the index in [`DesiredRoutes::proxies`]. `None` if the write failed.
-    ProxySlice(usize, Epoch, Option<Vec<EndpointTarget>>),
+    /// With the index in [`DesiredRoutes::proxies`].
+    ProxySlice(usize, Epoch, Vec<EndpointTarget>),
     ReadSlice(Epoch, Vec<EndpointTarget>),
     Label {
         epoch: Epoch,
@@ -292,7 +304,10 @@ impl RoutePublisher {
         if let Some(leading) = ServingLeader::of(view).or_else(|| ServingLeader::at_standby_site(view, now)) {
             self.leaderless_status.reset();
             self.start_leader_call(&leading, (view, announced), wanted, pods, routes, now);
-        } else if view.newest_record().is_some_and(ha::Record::is_standby_site) {
+            return;
+        }
+        self.written.failed = FailedWrites::default();
+        if view.newest_record().is_some_and(ha::Record::is_standby_site) {
             // Another member reports, and may overwrite what this one has written in the same epoch.
             self.written = WrittenInEpoch::default();
         } else if let Some(problems) = self.leaderless_status.due((view, announced), &self.notes, now) {
@@ -305,147 +320,32 @@ impl RoutePublisher {
         }
     }
 
-    /// Starts the leader's next API call, once `pgwrite` points to its pod.
-    fn start_leader_call(
-        &mut self,
-        leading: &ServingLeader<'_>,
-        (view, announced): (&View, &ha::Announcement),
-        wanted: &api::MemberSettings,
-        pods: &BTreeMap<String, PodFacts>,
-        routes: DesiredRoutes,
-        now: Instant,
-    ) {
-        let epoch = leading.record.epoch;
-        if self.written.epoch != epoch {
-            self.written = WrittenInEpoch { epoch, since: now, ..WrittenInEpoch::default() };
-        }
-        if now.since(self.written.since) < SECONDARY_WRITES_DELAY {
-            return;
-        }
-        let leads = leading.primary.is_some();
-        if !leads && !self.written.has_emptied {
-            return self.empty_write_routes(routes, epoch);
-        }
-        if leads && (0..self.proxies.len()).any(|index| self.start_proxy_call(index, epoch, &routes, now)) {
-            return;
-        }
-        let readers = desired::readers(leading, view, wanted, pods, &self.own_pod.target(), now);
-        let (namespace, service) = (&self.own_pod.namespace, &routes.read.service);
-        self.readers.watches.watch(&self.watches, namespace, service, &routes.families);
-        if let Some(readers) = self.readers.due(epoch, readers, now) {
-            let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
-            self.spawn_call("pgread", async move {
-                publish(&slices, &routes.read, &routes.families, epoch, boot, &readers).await?;
-                Ok(CompletedCall::ReadSlice(epoch, readers))
-            });
-            return;
-        }
-        let label = pods.values().find_map(|pod| {
-            let role = if leads && pod.uid == self.own_pod.pod_uid {
-                Some(RoleLabel::Master)
-            } else {
-                desired::peer_label(pod, wanted)
-            };
-            let wrong = pod.role != role && !self.was_just_labelled(pod, role, now) && !pod.finished;
-            wrong.then(|| (pod.name.clone(), pod.uid.clone(), role))
-        });
-        // The leader's own label comes first, because users look for it.
-        let own = pods
-            .get(&self.own_pod.pod)
-            .filter(|pod| leads && pod.uid == self.own_pod.pod_uid && pod.role != Some(RoleLabel::Master))
-            .filter(|pod| !self.was_just_labelled(pod, Some(RoleLabel::Master), now))
-            .map(|pod| (pod.name.clone(), pod.uid.clone(), Some(RoleLabel::Master)));
-        if let Some((pod, uid, role)) = own.or(label) {
-            let (calls, namespace) = (self.calls.clone(), self.own_pod.namespace.clone());
-            self.spawn_call("label", async move {
-                set_role(&calls, &namespace, &pod, &uid, role).await?;
-                Ok(CompletedCall::Label { epoch, pod, uid, role })
-            });
-            return;
-        }
-        // A status without the slots would say that there are none.
-        if leads && view.logical.as_ref().is_some_and(|logical| logical.valid_slots.is_none()) {
-            return;
-        }
-        // If this agent has observed no failover, write the existing `status.lastFailover` again, because
-        // server-side apply would remove an omitted field.
-        let last = match (self.failovers.last(), &self.stored_failover) {
-            (Some(seen), _) => Some(seen.clone()),
-            (None, StoredFailover::Read(before)) => before.clone(),
-            (None, StoredFailover::Unread) => {
-                let (calls, own_pod) = (self.calls.clone(), self.own_pod.clone());
-                self.spawn_call("the last failover", async move {
-                    let status = cluster_status::read_status(&calls, &own_pod).await?;
-                    Ok(CompletedCall::StoredFailover(status.last_failover))
-                });
-                return;
-            }
-        };
-        let status =
-            cluster_status::leader_status(leading, (view, announced), &self.notes, wanted, pods, last, now);
-        if self.written.status.as_ref() != Some(&status) {
-            let (calls, own_pod, uid) =
-                (self.calls.clone(), self.own_pod.clone(), wanted.cluster.uid.clone());
-            self.spawn_call("status", async move {
-                cluster_status::apply_agent_status(&calls, &own_pod, &uid, &status).await?;
-                Ok(CompletedCall::Status(epoch, Box::new(status)))
-            });
-        }
-    }
-
-    /// At a standby site, clients must fail at once and try the partner.
-    fn empty_write_routes(&mut self, routes: DesiredRoutes, epoch: Epoch) {
-        let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
-        self.spawn_call("retraction", async move {
-            for route in [&routes.write].into_iter().chain(routes.proxies.iter().flatten()) {
-                for family in &routes.families {
-                    slices.retract(route, *family, epoch, boot).await?;
-                }
-            }
-            Ok(CompletedCall::Emptied(epoch))
-        });
-    }
-
-    /// Returns whether a write of the proxy's slices was due.
-    fn start_proxy_call(&mut self, index: usize, epoch: Epoch, routes: &DesiredRoutes, now: Instant) -> bool {
-        let (Some(route), slice) = (routes.proxies[index].clone(), &mut self.proxies[index]) else {
-            return false;
-        };
-        let families = slice.families(&routes.families);
-        slice.watch(&self.watches, &route, &families);
-        let Some(targets) = slice.due(epoch, now) else { return false };
-        let (slices, boot) = (self.slices.clone(), self.own_pod.boot);
-        self.spawn_call("pgproxy", async move {
-            let written = publish(&slices, &route, &families, epoch, boot, &targets).await;
-            if let Err(error) = &written {
-                tracing::warn!(
-                    what = route.service,
-                    error = format!("{error:#}"),
-                    "could not write to the API server"
-                );
-            }
-            Ok(CompletedCall::ProxySlice(index, epoch, written.ok().map(|()| targets)))
-        });
-        true
-    }
-
     fn spawn_call<F>(&mut self, what: &'static str, call: F)
     where
         F: Future<Output = anyhow::Result<CompletedCall>> + Send + 'static,
     {
-        self.running = Some((what, tokio::spawn(call)));
+        self.running = Some(RunningCall { what, target: None, task: tokio::spawn(call) });
     }
 
     /// Waits for the running call to end, or forever if there is none. Cancel safe.
     pub(crate) async fn wait_for_call(&mut self, clock: impl Fn() -> Instant) {
-        let Some((what, task)) = &mut self.running else { return std::future::pending().await };
-        let (what, outcome) = (*what, task.await);
+        let Some(running) = &mut self.running else { return std::future::pending().await };
+        let outcome = (&mut running.task).await;
+        let what = running.what;
+        let target = running.target.take();
         self.running = None;
+        if let Some(target) = &target {
+            self.written.failed.forget(target);
+        }
         match outcome.unwrap_or_else(|error| Err(error.into())) {
             Ok(call) => self.record_completed_call(call, clock()),
             Err(error) => {
                 tracing::warn!(what, error = format!("{error:#}"), "could not write to the API server");
-                self.not_before = clock().after(RETRY_INTERVAL);
+                // A replaced leader must not go on to the labels and the status, which no epoch protects.
+                match target.filter(|_| !error.is::<SupersededSlice>()) {
+                    Some(target) => self.written.failed.note(target, format!("{error:#}"), clock()),
+                    None => self.not_before = clock().after(RETRY_INTERVAL),
+                }
             }
         }
     }
@@ -457,7 +357,7 @@ impl RoutePublisher {
                 tracing::info!(%epoch, "pgwrite points here");
             }
             CompletedCall::ProxySlice(index, epoch, written) => {
-                self.proxies[index].set_outcome(epoch, written, now);
+                self.proxies[index].set_written(epoch, written, now);
             }
             CompletedCall::ReadSlice(epoch, readers) => self.readers.set_written(epoch, readers, now),
             CompletedCall::Label { epoch, pod, uid, role } if self.written.epoch == epoch => {
@@ -473,12 +373,9 @@ impl RoutePublisher {
         }
     }
 
-    /// Whether `pod` got the label `role` so recently that the pod watch may not show it yet.
-    fn was_just_labelled(&self, pod: &PodFacts, role: Option<RoleLabel>, now: Instant) -> bool {
-        self.written
-            .labels
-            .get(&pod.name)
-            .is_some_and(|(uid, given, at)| *uid == pod.uid && *given == role && now.since(*at) < LABEL_LAG)
+    /// Names a slice or a label that this member cannot write, and the error.
+    pub(crate) fn failure(&self) -> Option<String> {
+        self.written.failed.describe()
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -496,7 +393,7 @@ async fn publish(
 ) -> anyhow::Result<()> {
     for family in families {
         if let Published::Superseded { by } = slices.publish(route, *family, epoch, boot, targets).await? {
-            anyhow::bail!("{} was written by a later leader of epoch {by}", route.service);
+            return Err(SupersededSlice { service: route.service.clone(), by }.into());
         }
     }
     Ok(())

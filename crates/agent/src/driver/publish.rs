@@ -104,6 +104,7 @@ impl Driver {
         let obstacle = obstacle.as_deref().zip(self.act_slot.running_act());
         // A failure hides the reasons for which a member is not ready, and those matter more.
         let proxy_port = findings.proxy_port.as_deref().filter(|_| self.reporter.is_ready());
+        let routes = self.routes.failure().filter(|_| self.reporter.is_ready());
         let shadow = shadow::report::describe(context, view, decision, now);
         if let Some(shadow) = &shadow {
             self.reporter.show_shadow(&wanted.cluster.uid, shadow);
@@ -126,7 +127,8 @@ impl Driver {
                 .map(|(act, why)| (Failing::Act(act), why))
                 .or(self.crash_loop.failure(now).map(|why| (Failing::Postgres, why)))
                 .or(unsuitable_image.map(|why| (Failing::Image, why)))
-                .or(proxy_port.map(|why| (Failing::ProxyPort, why))),
+                .or(proxy_port.map(|why| (Failing::ProxyPort, why)))
+                .or(routes.as_deref().map(|why| (Failing::Routes, why))),
         };
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);
         notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);

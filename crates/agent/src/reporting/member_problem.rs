@@ -43,6 +43,8 @@ pub(crate) enum Failing {
     Act(SlotAct),
     Postgres,
     ProxyPort,
+    /// A slice or a label cannot be written.
+    Routes,
     /// The image has no programs for the data's major version.
     Image,
 }
@@ -127,6 +129,7 @@ fn describe(seen: Symptoms<'_>) -> Option<Problem> {
             Failing::Act(act) => (ProblemCode::OperationFails, act.activity()),
             Failing::Postgres => (ProblemCode::PostgresExits, "PostgreSQL"),
             Failing::Image => (ProblemCode::OperationFails, "starting PostgreSQL"),
+            Failing::Routes => (ProblemCode::OperationFails, "writing to the API server"),
             Failing::ProxyPort => (ProblemCode::OperationFails, "serving the session proxy"),
         };
         code = Some(kind);
