@@ -40,7 +40,7 @@ pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -
     let mut outcome = Ok(());
     for action in actions {
         // Users can take all slots. One member's lack of a slot must not hold up the standby names or the gate.
-        if matches!(action, ServerAction::Prepare { .. }) && logical_slots::rules_apply(context) {
+        if matches!(action, ServerAction::Prepare { .. }) {
             outcome = run_action(context, action).await;
         } else {
             run_action(context, action).await?;

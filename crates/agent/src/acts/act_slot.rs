@@ -89,6 +89,7 @@ struct ActFailure {
     at: Instant,
 }
 
+const SEAL_URGENCY: u8 = 2;
 const PROMOTION: SlotAct = SlotAct::Protocol(ServerActionKind::Promote);
 
 #[derive(Debug)]
@@ -100,13 +101,17 @@ pub(crate) struct EndedAct {
 
 impl ActSlot {
     /// Starts one act that runs `actions` in order, and returns whether it did. A busy slot accepts the act
-    /// only if it is more urgent or makes the running act obsolete. An idle slot refuses an act in backoff.
+    /// only if it is more urgent or makes the running act obsolete. An act in backoff waits.
     pub(crate) fn offer_actions<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
         &mut self,
-        actions: Vec<ServerAction>,
+        mut actions: Vec<ServerAction>,
         now: Instant,
         run: impl FnOnce(Vec<ServerAction>) -> F,
     ) -> bool {
+        if self.is_in_backoff(SlotAct::Protocol(ServerActionKind::Prepare), now) {
+            // The standby names and the gate must not wait for a member that can get no slot.
+            actions.retain(|action| action.kind() != ServerActionKind::Prepare);
+        }
         let Some(first) = actions.first() else { return false };
         let act = SlotAct::Protocol(first.kind());
         let work = run(actions.clone());
@@ -122,6 +127,10 @@ impl ActSlot {
         self.start_unless_less_urgent(SlotAct::Upkeep(due), due.as_urgent_as(), now, work)
     }
 
+    fn is_in_backoff(&self, act: SlotAct, now: Instant) -> bool {
+        self.failures.get(&act).is_some_and(|failure| now < failure.not_before)
+    }
+
     fn start_unless_less_urgent(
         &mut self,
         act: SlotAct,
@@ -134,12 +143,17 @@ impl ActSlot {
             if urgency(&actions) <= urgency(&running.actions) && !supersedes {
                 return false;
             }
+            // An act that keeps failing would otherwise abort every maintenance task as soon as it begins.
+            let may_wait = matches!(running.act, SlotAct::Upkeep(_)) && urgency(&actions) < SEAL_URGENCY;
+            if may_wait && self.is_in_backoff(act, now) {
+                return false;
+            }
             tracing::info!(
                 act = act.name(),
                 instead_of = running.act.name(),
                 "a more urgent act replaces the running one"
             );
-        } else if self.failures.get(&act).is_some_and(|failure| now < failure.not_before) {
+        } else if self.is_in_backoff(act, now) {
             return false;
         }
         let replaced = self.running.take();
@@ -265,7 +279,7 @@ fn urgency(actions: &[ServerAction]) -> u8 {
     let urgency = |action: &ServerAction| match action {
         ServerAction::Stop { mode: StopMode::Immediate } => 4,
         ServerAction::Stop { mode: StopMode::Fast } | ServerAction::StopForUpgrade { .. } => 3,
-        ServerAction::Seal { .. } => 2,
+        ServerAction::Seal { .. } => SEAL_URGENCY,
         ServerAction::Initialise
         | ServerAction::WipeUnrecorded
         | ServerAction::Clone { .. }
@@ -390,6 +404,16 @@ mod tests {
         assert!(slot.offer_upkeep(Upkeep::Databases, millis(10), std::future::pending()));
         assert!(!offer_failing_start(&mut slot, millis(20)));
         assert!(offer_failing_start(&mut slot, millis(300)));
+    }
+
+    #[tokio::test]
+    async fn the_gate_does_not_wait_for_the_backoff_of_a_missing_slot() {
+        let mut slot = ActSlot::default();
+        let prepare = ServerAction::Prepare { members: [].into() };
+        assert!(slot.offer_actions(vec![prepare.clone()], millis(0), |_| async { anyhow::bail!("no slot") }));
+        assert!(slot.wait_for_end(|| millis(10)).await.outcome.is_err());
+        assert!(slot.offer_actions(vec![prepare, ServerAction::OpenGate], millis(20), |_| async { Ok(()) }));
+        assert_eq!(slot.running_act(), Some(SlotAct::Protocol(ServerActionKind::OpenGate)));
     }
 
     #[tokio::test]

@@ -7,14 +7,14 @@ use ha::{Incarnation, MemberId};
 use postgres::catalog::roles::own_rights::restore_member_rights;
 use postgres::catalog::roles::{ensure_member_group, ensure_member_roles};
 use postgres::failover::gate::admit_members;
-use postgres::replication::slots::ensure_slots;
+use postgres::replication::slots::{ensure_slots, slots};
 
 use crate::acts::context::Context;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(crate) async fn prepare_members(context: &Context, members: &BTreeSet<MemberId>) -> anyhow::Result<()> {
-    let wanted: BTreeSet<Incarnation> = members.iter().map(|member| member.incarnation).collect();
+    let mut wanted: BTreeSet<Incarnation> = members.iter().map(|member| member.incarnation).collect();
     let session = context.server.session().await?;
     ensure_member_group(&session).await?;
     ensure_member_roles(&session, &wanted).await?;
@@ -22,10 +22,16 @@ pub(crate) async fn prepare_members(context: &Context, members: &BTreeSet<Member
     if let Err(error) = restore_member_rights(&session).await {
         tracing::warn!(error = telemetry::report(&error), "the members' roles may lack rights");
     }
-    ensure_slots(&session, &wanted).await?;
+    let created = ensure_slots(&session, &wanted).await;
+    if created.is_err() {
+        // If no slot is free for one member, those that have one must still be admitted.
+        let existing = slots(&session).await?;
+        wanted.retain(|member| existing.iter().any(|slot| slot.member == *member && !slot.is_lost()));
+    }
     context.server.facts.update(|facts| facts.prepared.extend(&wanted));
     let facts = context.server.facts.get();
     let settings = context.configuration(None, &facts.names, facts.gate_state())?;
     admit_members(&context.server.layout, &session, &settings, RELOAD_TIMEOUT).await?;
+    created?;
     Ok(())
 }

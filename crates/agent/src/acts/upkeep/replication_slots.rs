@@ -40,11 +40,12 @@ pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let is_standby = in_recovery(&session).await?;
     drop_invalidated(context, &session).await?;
     release_unused(context, &session, is_standby).await?;
-    if is_standby {
-        prepare_for_failover(context, &session).await?;
+    // This fails if no slot is free, and the steps below may free one.
+    let outcome = if is_standby {
+        prepare_for_failover(context, &session).await
     } else {
-        release_passive(context, &session).await?;
-    }
+        release_passive(context, &session).await
+    };
     for (member, flushed) in context.server.facts.get().peers_flushed {
         keep_slot_within_limit(&session, member, flushed).await?;
     }
@@ -53,7 +54,7 @@ pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
         ensure_member_group(&session).await?;
         restore_member_rights(&session).await?;
     }
-    Ok(())
+    outcome
 }
 
 /// Drops slots that PostgreSQL has invalidated. If their members return, they get new slots and clone again.
@@ -115,7 +116,8 @@ async fn prepare_for_failover(context: &Context, session: &Session) -> anyhow::R
         let peers = peers.map(|peer| (peer.announcement.member.incarnation, peer.announcement.flushed));
         peers.filter(|(member, _)| *member != own && members.contains(member))
     };
-    ensure_slots(session, &others().map(|(member, _)| member).collect()).await?;
+    // The existing slots must advance even if no slot is free for another peer.
+    let created = ensure_slots(session, &others().map(|(member, _)| member).collect()).await;
     let (_, replayed) = received_and_replayed(session).await?;
     for (member, flushed) in others() {
         // Beyond the replayed position, the peer's WAL may differ from what this server writes as a primary.
@@ -126,6 +128,7 @@ async fn prepare_for_failover(context: &Context, session: &Session) -> anyhow::R
             });
         }
     }
+    created?;
     Ok(())
 }
 
