@@ -87,8 +87,9 @@ pub(super) async fn rescue(context: &Context, end: Position) -> anyhow::Result<(
         })
     });
     let (repository, _) = select_ok(attempts).await.context(
-        "to give up the commits that only this site has, delete it with its volumes and its Lease, \
-         and create it anew",
+        "only this site's volumes have these commits; if no repository can take them, dump the rows that you \
+         need from this member; to give them up, delete the site with its volumes and its Lease, and create \
+         it anew",
     )?;
     let directory = start.tenure.directory();
     tracing::info!(repository, %directory, %end, "saved the commits that the active site lacks");

@@ -154,23 +154,25 @@ fn compare(active: &SiteReport, standby: &SiteReport, feed_error: Option<&str>) 
                        `kubectl matriarch site promote --allow-data-loss` at the site that was active last";
         return SiteFinding { state: SiteState::RolesDiffer, message: message.to_owned() };
     }
+    // This comes before the profiles, whose remedy would destroy the only copy of those commits.
+    if standby.standing.awaits_rescue {
+        let message = format!(
+            "{reader} has WAL that {writer} lacks, and archives it before it follows, so keep its volumes; \
+             its condition Degraded says what holds that up"
+        );
+        return SiteFinding { state: SiteState::RescuePending, message };
+    }
     for (name, ours) in &active.standing.profile {
         let differing = standby.standing.profile.iter().find(|(of, theirs)| of == name && theirs != ours);
         if let Some((_, theirs)) = differing {
             let message = format!(
                 "{name} is {ours:?} at {writer} and {theirs:?} at {reader}; make them equal; for another \
                  version, delete {reader} with its volumes and its Lease, and create it anew, which \
-                 destroys that copy of the data"
+                 destroys that copy of the data; if a promotion has replaced {reader}, first save the rows \
+                 that only it has, by a dump there or by a restore of its status.site.abandoned"
             );
             return SiteFinding { state: SiteState::ProfilesDiffer, message };
         }
-    }
-    if standby.standing.awaits_rescue {
-        let message = format!(
-            "{reader} has WAL that {writer} lacks, and archives it before it follows; its condition \
-             Degraded says what holds that up"
-        );
-        return SiteFinding { state: SiteState::RescuePending, message };
     }
     compare_positions(active, standby, feed_error)
 }

@@ -6,11 +6,13 @@ use jiff::SignedDuration;
 
 use super::SiteFinding;
 use crate::acts::site::group::{Group, StoreFacts};
-use crate::acts::site::report::TOLERATED_LAG;
+use crate::acts::site::report::{SiteReport, TOLERATED_LAG};
 use crate::clock;
 
 pub(in crate::acts::site) const WAY_OUT: &str = "a switchover needs every repository, so repair what fails, \
     or remove it from spec.backup.repositories at both sites";
+const KEEP_STORES: &str = "repair what fails, and keep every repository in the spec until the partner is \
+    heard again or known to be stopped, because otherwise both sites can come to accept writes";
 /// A long error must leave room for the other stores, and for the advice.
 const MAX_ERROR_CHARS: usize = 600;
 /// Two working stores differ by at most one report and one look, which is half of this.
@@ -74,10 +76,20 @@ pub(super) fn find_failures(group: &Group, record: &Record) -> Option<SiteFindin
         })
     });
     let failures: Vec<String> = failures.collect();
+    let advice = if are_sites_connected(group, record) { WAY_OUT } else { KEEP_STORES };
     (!failures.is_empty()).then(|| SiteFinding {
         state: SiteState::StoreFails,
-        message: format!("{}; {WAY_OUT}", failures.join("; ")),
+        message: format!("{}; {advice}", failures.join("; ")),
     })
+}
+
+/// Whether the partner is heard in a store that works. If not, a failing store may be the only one in which
+/// it reports that it accepts writes, and in which it can read of a promotion.
+fn are_sites_connected(group: &Group, record: &Record) -> bool {
+    let working = group.stores.values().filter(|it| it.read_error.is_none() && it.write_error.is_none());
+    working
+        .filter_map(|it| it.listing.as_ref()?.report_of(&group.partner_name, record))
+        .any(SiteReport::is_recent)
 }
 
 pub(super) fn find_unanswered(group: &Group) -> Option<SiteFinding> {
