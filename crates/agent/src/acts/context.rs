@@ -212,6 +212,10 @@ impl Context {
         is_shadow(self) || self.promise.get().last_record.is_some_and(|record| record.is_standby_site())
     }
 
+    pub(crate) fn site_archive_timeout(&self) -> Option<Duration> {
+        Some(self.settings().ok()?.site.as_ref()?.archive_timeout.as_std())
+    }
+
     /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
     ///
     /// If `names` is unknown, the setting gets a placeholder that matches no standby. An empty value would
@@ -257,8 +261,8 @@ impl Context {
         }
         protocol.has_outgoing_gate = self.server.facts.get().has_outgoing_gate;
         protocol.is_fed = upstream.is_none() && self.is_fed();
-        if let Some(site) = &wanted.site {
-            protocol.archive_timeout_seconds = site.archive_timeout.as_std().as_secs().max(1);
+        if let Some(timeout) = self.site_archive_timeout() {
+            protocol.archive_timeout_seconds = timeout.as_secs().max(1);
         }
         protocol.floors = self.server.facts.get().floors;
         protocol.upstream = upstream.map(|upstream| self.upstream(upstream)).transpose()?;

@@ -101,6 +101,7 @@ fn urgent_upkeep(
         hba_secret: known.hba_secret.clone(),
         timeouts: context.replication_timeouts(),
         is_fed: context.is_fed(),
+        site_archive_timeout: context.site_archive_timeout(),
         retention: context.server.retention(),
         logical_mode: logical_slots::wanted_mode(context),
     };

@@ -57,6 +57,7 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("damaged-files", TWO_STORES, catch_up::damaged_files_come_from_the_other_store),
         long_test("idle-log", SMALLEST, catch_up::idle_member_logs_little),
         long_test("warnings", SMALLEST, warnings::show_at_both_sites_until_corrected),
+        long_test("archive-timeout", SMALLEST, warnings::new_archive_timeout_blames_nobody),
         long_test("replayed-time", SMALLEST, warnings::replayed_time_outlasts_a_restart),
         long_test("earlier-backups", SMALLEST, earlier_backups::stay_restorable_by_time),
         long_test("running-partner", SMALLEST, disaster::running_partner_stops),

@@ -31,6 +31,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let retention = context.server.retention();
     let timeouts = context.replication_timeouts();
     let is_fed = context.is_fed();
+    let site_archive_timeout = context.site_archive_timeout();
     let accepted = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
     let logical_mode = logical_slots::adopt_wanted_mode(context);
@@ -82,6 +83,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
             logical_mode,
             timeouts,
             is_fed,
+            site_archive_timeout,
         });
     });
     Ok(())

@@ -1,5 +1,7 @@
 //! The status tells beforehand what a takeover would change, and what it would keep.
 
+use std::time::Duration;
+
 use anyhow::{Context as _, Result, ensure};
 use api::databases::{ComingPassword, FIRST_FORMAT, WantedObjects, WantedPassword};
 use jiff::Timestamp;
@@ -69,6 +71,19 @@ pub(super) async fn show_at_both_sites_until_corrected(sites: &Sites) -> Result<
     expect_warnings(sites, &["team/shop", slots], &["pg-app"]).await?;
     sites.switch_over().await?;
     expect_warnings(sites, &[], &["PasswordsDiffer", "LowerLimits"]).await
+}
+
+pub(super) async fn new_archive_timeout_blames_nobody(sites: &Sites) -> Result<()> {
+    let east = &sites.east;
+    sites.writer.stop();
+    east.start();
+    east.wait_for_backup().await?;
+    east.change_settings(&json!({"site": {"archiveTimeout": "7s"}}));
+    east.expect("SELECT current_setting('archive_timeout')", "7s").await?;
+    // An inspection would send its Event just after its reload.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    ensure!(!east.api.has_event("pg-0", "SettingsChanged"), "the edit was taken for an ALTER SYSTEM");
+    Ok(())
 }
 
 /// The standby site replays no commit, because its backup began after all of them.
