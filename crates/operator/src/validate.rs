@@ -63,13 +63,15 @@ pub struct Validation {
 pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
     let earlier = EarlierChoices::new(observed, defaults);
     let taken = observed.objects.pools.taken.get(&PoolId::Default).cloned().map(SpecRefusal::NameTaken);
+    let data_version = earlier.choices.as_ref().map(|choices| choices.version);
     let cluster = taken
         .map_or_else(|| check_storage_class(observed), Err)
-        .and_then(|()| crate::site::validation::check(observed).map_err(SpecRefusal::Site))
+        .and_then(|()| crate::site::validation::check(observed, data_version).map_err(SpecRefusal::Site))
         .and_then(|()| validate_or_keep_template(observed, defaults, &earlier))
         .and_then(|cluster| import::check(observed, cluster.choices.version).map(|()| cluster))
         .and_then(|cluster| {
-            crate::site::validation::check_after_takeover(observed).map_err(SpecRefusal::Site)?;
+            crate::site::validation::check_after_takeover(observed, cluster.choices.version)
+                .map_err(SpecRefusal::Site)?;
             Ok(cluster)
         })
         .map(|cluster| crate::site::departure::keep_in_force(observed, cluster));

@@ -48,11 +48,13 @@ pub enum SiteMistake {
     UnnamedKey(String),
 }
 
-pub(crate) fn check(observed: &ObservedCluster) -> Result<(), SiteMistake> {
+/// `data_version` is the major version of this site's data, if it has any. A finished upgrade leaves
+/// `update.major` in the spec, which asks for nothing and must not be refused.
+pub(crate) fn check(observed: &ObservedCluster, data_version: Option<i32>) -> Result<(), SiteMistake> {
     let spec = &observed.cluster.spec;
     let Some(site) = &spec.site else { return check_removal(observed) };
     check_group(observed, site)?;
-    if is_standby(observed) && spec.update.major.is_some() {
+    if is_standby(observed) && data_version.is_some_and(|version| spec.upgrade_from(version).is_some()) {
         return Err(SiteMistake::UpgradeAtStandby);
     }
     check_stores(spec)
@@ -60,7 +62,7 @@ pub(crate) fn check(observed: &ObservedCluster) -> Result<(), SiteMistake> {
 
 /// Upholds the refusals of a standby site until the spec is edited again. Otherwise a promotion would begin a
 /// major upgrade, or make the site leave its group. Call this last, so that it hides no other refusal.
-pub(crate) fn check_after_takeover(observed: &ObservedCluster) -> Result<(), SiteMistake> {
+pub(crate) fn check_after_takeover(observed: &ObservedCluster, data_version: i32) -> Result<(), SiteMistake> {
     let cluster = &observed.cluster;
     let was_refused = cluster.status.iter().flat_map(|status| &status.conditions).any(|it| {
         it.type_ == types::SPEC_VALID
@@ -74,7 +76,7 @@ pub(crate) fn check_after_takeover(observed: &ObservedCluster) -> Result<(), Sit
         Ok(())
     } else if cluster.spec.site.is_none() {
         Err(SiteMistake::RefusedBeforeTakeover("site: its removal"))
-    } else if cluster.spec.update.major.is_some() {
+    } else if cluster.spec.upgrade_from(data_version).is_some() {
         Err(SiteMistake::RefusedBeforeTakeover("update.major: the upgrade"))
     } else {
         Ok(())

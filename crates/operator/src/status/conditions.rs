@@ -253,6 +253,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                 NodeLookup::Missing | NodeLookup::Unknown => None,
             });
             let spec = &inputs.observed.cluster.spec;
+            let upgrade = inputs.choices.as_ref().and_then(|choices| spec.upgrade_from(choices.version));
             let warnings: Vec<String> = [
                 memory::find_warning(spec, nodes),
                 clear_text_warning(spec),
@@ -261,7 +262,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                 class_warning(inputs.observed),
                 origin_warning(inputs.observed),
                 major_upgrade::hold_timeout_warning(inputs),
-                spec.site.as_ref().and(spec.update.major.as_ref()).map(|_| {
+                spec.site.as_ref().and(upgrade).map(|_| {
                     "the standby site cannot follow a major upgrade, and must be created anew afterwards"
                         .to_owned()
                 }),

@@ -90,3 +90,13 @@ fn a_standby_site_does_not_confirm_the_end_of_the_archive() {
     assert!(describe("{cluster: old, clusterUid: east}").is_none());
     assert!(describe("{cluster: old, target: {time: '2026-01-01T00:00:00Z'}}").is_none());
 }
+
+#[test]
+fn a_standby_site_accepts_the_field_of_a_finished_upgrade() {
+    let mut cluster = site("Standby", "warnings", json!([]));
+    cluster.spec.version = Some(17);
+    cluster.spec.update.major = parse(json!({"to": 17}));
+    let record = RecordRead::of(serde_json::from_str(STANDBY_LEASE).unwrap());
+    let observed = observe(&cluster, &ObservedObjects { record, ..healthy() });
+    operator::validate::validate(&observed, &defaults()).cluster.unwrap();
+}
