@@ -76,6 +76,15 @@ fn an_older_operator_refuses_to_skip_the_wait() {
 }
 
 #[test]
+fn skipping_the_wait_cancels_no_promotion_of_an_older_operator() {
+    let mut mock = site("Standby");
+    mock.cluster = with_request(&mock.cluster, "site-promote", REQUEST, ["Running", "InProgress", ""]);
+    mock.cluster["status"]["pinned"] = json!({"version": 17, "agentImage": "", "oldestAgent": 4});
+    mock.expect(1, &format!("{PROMOTE} --skip-wait --no-wait"), "would cancel");
+    assert!(written_requests(&mock).is_empty());
+}
+
+#[test]
 fn the_wait_is_skipped_midway_without_a_withdrawal() {
     let mut mock = site("Standby");
     let running = REQUEST.replace('}', r#","stopPartner":true}"#);

@@ -33,7 +33,13 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
         skip_wait: arguments.skip_wait,
     };
     let running = find_running(&cluster.object).filter(|running| is_same_promotion(running, &request));
+    let can_skip_wait = !has_older_operator(&cluster.object);
     if let Some(running) = &running {
+        ensure!(
+            can_skip_wait || !request.skip_wait,
+            "the operator is older than --skip-wait, and would cancel the running promotion; repeat the \
+             command without that flag"
+        );
         // A flag that was left out this time must not make the members refuse what they have begun.
         request.stop_partner |= running.stop_partner;
         request.skip_wait |= running.skip_wait;
@@ -55,10 +61,15 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
     for warning in &watch.warnings {
         terminal::warn(warning);
     }
-    if matches!(outcome, Outcome::Interrupted | Outcome::Unknown) && !request.skip_wait {
+    if matches!(outcome, Outcome::Interrupted | Outcome::Unknown) && can_skip_wait && !request.skip_wait {
         terminal::note("to give up the commits that are not replayed yet, repeat this with --skip-wait");
     }
     Ok(outcome)
+}
+
+/// An operator that knows `skipWait` calls the agents outdated that do not.
+fn has_older_operator(cluster: &PostgresCluster) -> bool {
+    cluster.older_agents_warning().is_some() && members::condition(cluster, types::AGENT_OUTDATED).is_none()
 }
 
 fn find_running(cluster: &PostgresCluster) -> Option<SitePromote> {
