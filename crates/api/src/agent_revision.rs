@@ -166,7 +166,7 @@ capabilities! {
     SiteDeparture: 5, Awaited, "leave its group when `site` is removed", [];
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
     SiteWarnings: 5, Awaited, "warn of passwords and limits that a takeover would change, and name the sites' directories", [];
-    VanishedSecrets: 5, Awaited, "keep former backup keys, and change parameters while `hbaSecret` is missing", [];
+    VanishedSecrets: 5, Awaited, "keep former backup keys, archive without Secrets, and change parameters while `hbaSecret` is missing", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -20,6 +20,7 @@ use postgres::settings::ArchiveMode;
 use tokio::sync::watch;
 
 use super::directory_name::directory_of;
+use super::repository::LastRead;
 use crate::cli::archive_command::quote;
 use crate::configuration::agent_config::AgentConfig;
 use crate::peers::{MemberNotes, WindowEnd};
@@ -45,6 +46,8 @@ pub(crate) struct Archiving {
     pub(super) backup_lock: tokio::sync::Mutex<()>,
     /// Whether this agent process has tried to clone from a backup.
     pub(crate) has_tried_backup_clone: AtomicBool,
+    /// By repository name. It outlives the destinations, which a restart of PostgreSQL replaces.
+    last_reads: Mutex<BTreeMap<String, LastRead>>,
     gaps: Mutex<Gaps>,
     gaps_path: PathBuf,
     window_ends: Mutex<BTreeMap<String, WindowEnd>>,
@@ -63,6 +66,7 @@ impl Archiving {
             destinations: watch::Sender::default(),
             backup_lock: tokio::sync::Mutex::default(),
             has_tried_backup_clone: AtomicBool::default(),
+            last_reads: Mutex::default(),
             gaps: Mutex::default(),
             gaps_path: layout.state_directory().join("archive-gaps.json"),
             window_ends: Mutex::default(),
@@ -210,6 +214,10 @@ impl Archiving {
             *before = duty;
             changed
         });
+    }
+
+    pub(super) fn last_reads(&self) -> MutexGuard<'_, BTreeMap<String, LastRead>> {
+        self.last_reads.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     pub(super) fn window_ends_file(&self) -> DurableFile<BTreeMap<String, WindowEnd>> {

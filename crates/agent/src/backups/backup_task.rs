@@ -8,6 +8,7 @@ use api::backups::BackupRequest;
 use backup::{Info, PgBackRest, RetentionPolicy};
 use ha::{Epoch, MemberName, Timeline};
 use jiff::Timestamp;
+use tokio::time::Instant;
 
 use super::next_backup::{self, DueBackup, REQUEST_ANNOTATION};
 use super::ownership::{self, EPOCH_ANNOTATION};
@@ -37,9 +38,19 @@ pub(super) async fn keep_backing_up(
 ) {
     let (mut connected, mut config) = (destination.connected.subscribe(), context.cluster_config.subscribe());
     let mut pause = MIN_BACKOFF;
+    let mut last_check = Instant::now();
     while connected.wait_for(Option::is_some).await.is_ok() {
         let wanted = backup_inputs(&context.cluster_config.get());
-        let wait = match run_backup_step(&context, &destination, epoch, timeline).await {
+        let opened = repository::open_own(&context, &destination, "backup", None).await;
+        let has_secrets = opened.is_ok();
+        let step = match opened {
+            Ok(repository) => {
+                last_check = Instant::now();
+                run_backup_step(&context, &destination, repository, epoch, timeline).await
+            }
+            Err(error) => Err(error),
+        };
+        let wait = match step {
             Ok(wait) => {
                 destination.state().backup_problem = None;
                 pause = MIN_BACKOFF;
@@ -51,8 +62,14 @@ pub(super) async fn keep_backing_up(
                 let problem = format!("{error:#}");
                 tracing::warn!(repository = destination.name(), problem, "no backup was made");
                 destination.state().backup_problem = Some(problem);
-                destination.backup_failed.notify_one();
-                let most = if attempts::is_unanswered_call(&error) { MAX_API_BACKOFF } else { MAX_BACKOFF };
+                // The push task's check aborts its pushes. Without Secrets the store has not failed, so that
+                // check only replaces this task's regular search for another writer.
+                if has_secrets || last_check.elapsed() >= IDLE_INTERVAL {
+                    last_check = Instant::now();
+                    destination.backup_failed.notify_one();
+                }
+                let awaits_kubernetes = !has_secrets || attempts::is_unanswered_call(&error);
+                let most = if awaits_kubernetes { MAX_API_BACKOFF } else { MAX_BACKOFF };
                 let next = (pause * 2).min(most);
                 std::mem::replace(&mut pause, next)
             }
@@ -77,10 +94,10 @@ fn backup_inputs(config: &ClusterConfig) -> (Option<api::Backup>, Vec<BackupRequ
 async fn run_backup_step(
     context: &BackupContext,
     destination: &Destination,
+    repository: PgBackRest,
     epoch: Epoch,
     timeline: Timeline,
 ) -> anyhow::Result<Duration> {
-    let repository = repository::open_own(context, destination, "backup", None).await?;
     let (mut info, wal) = (repository.info().await?, OwnWal::load(&context.server, timeline).await?);
     let archived = ownership::check(context, destination, &repository, &info, &wal).await?;
     let noted = gaps::note_closed(&context.archiving, destination, &repository, (&mut info, &wal)).await;

@@ -23,6 +23,13 @@ use crate::backups::archive_state::destination::Destination;
 /// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
 const MAX_PROCESSES: usize = 4;
 
+/// The newest configuration of this cluster's directory for which all Secrets could be read.
+pub(super) struct LastRead {
+    spec: Repository,
+    directory: String,
+    config: backup::RepositoryConfig,
+}
+
 /// Opens this cluster's directory in a repository. Each `task` has its own pgBackRest lock files, because a
 /// backup waits for the archive task to push its WAL and so must never block that task.
 pub(super) async fn open_own(
@@ -31,10 +38,33 @@ pub(super) async fn open_own(
     task: &str,
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
-    let (directory, subdirectory) =
-        (own_directory(context)?.to_string(), format!("{task}-{}", destination.name()));
-    let repository = read(context, &destination.repository, Some(&directory)).await?;
-    configure(context, repository, &subdirectory, standby).await
+    let directory = own_directory(context)?.to_string();
+    let config = read(context, &destination.repository, Some(&directory)).await?;
+    let last = LastRead { spec: destination.repository.clone(), directory, config: config.clone() };
+    let opened = configure(context, config, &subdirectory_of(task, destination), standby).await?;
+    context.archiving.last_reads().insert(destination.name().to_owned(), last);
+    Ok(opened)
+}
+
+/// Opens this cluster's directory with the Secrets that [`open_own`] has read last. Returns `None` if the
+/// repository or the directory has changed since, because WAL would then go to the former place.
+pub(super) async fn reopen_own(
+    context: &BackupContext,
+    destination: &Destination,
+    task: &str,
+) -> anyhow::Result<Option<PgBackRest>> {
+    let directory = own_directory(context)?.to_string();
+    let config = {
+        let all = context.archiving.last_reads();
+        let is_same = |last: &&LastRead| last.spec == destination.repository && last.directory == directory;
+        all.get(destination.name()).filter(is_same).map(|last| last.config.clone())
+    };
+    let Some(config) = config else { return Ok(None) };
+    configure(context, config, &subdirectory_of(task, destination), None).await.map(Some)
+}
+
+fn subdirectory_of(task: &str, destination: &Destination) -> String {
+    format!("{task}-{}", destination.name())
 }
 
 /// Opens the directory of `cluster` in a repository. If `cluster` is `None`, opens the parent directory of

@@ -32,8 +32,10 @@ pub(super) async fn archive_needs_no_api_server(cluster: &BackedUpCluster) -> an
 /// `kubectl delete -f` removes a Secret at once, and the members stop later.
 pub(super) async fn last_wal_needs_no_secret(cluster: &BackedUpCluster) -> anyhow::Result<()> {
     cluster.start(1).await?;
-    cluster.query("pg-0", "SELECT pg_logical_emit_message(true, 'test', '')::text").await?;
     cluster.api.remove_unwatched("secrets", SECRET);
+    cluster.request_backup("second", "incremental");
+    cluster.wait_for_problem("there is no Secret").await?;
+    cluster.query("pg-0", "SELECT pg_logical_emit_message(true, 'test', '')::text").await?;
     let stop = stop(cluster).await?;
     let segment = stop["walEnd"]["segment"].as_str().context("the end of the WAL is not reported")?;
     cluster.store.find(PREFIX, segment).map_err(|lacks| anyhow!(lacks))?;

@@ -51,6 +51,8 @@ struct Pusher<'a> {
     timeline: Timeline,
     /// False for the last pushes after a stop.
     is_serving: bool,
+    /// Why the Secrets' earlier values are in use. It may explain why the store refuses them.
+    secrets_problem: Option<String>,
     pause: Duration,
     reported: Option<Instant>,
     pushes: Transfers<Push, Result<(), Error>>,
@@ -77,7 +79,10 @@ pub(crate) async fn keep_pushing(
         let ended = pusher.connect_and_push().await;
         pusher.pushes.reset();
         let Err(error) = ended else { continue };
-        let problem = format!("{error:#}");
+        let problem = match pusher.secrets_problem.take() {
+            Some(secrets) => format!("{error:#}; the Secrets' earlier values were used: {secrets}"),
+            None => format!("{error:#}"),
+        };
         if destination.state().archive_problem.replace(problem.clone()).as_ref() != Some(&problem) {
             tracing::warn!(repository = destination.name(), problem, "WAL is not archived");
         }
@@ -107,14 +112,27 @@ impl<'a> Pusher<'a> {
             destination,
             timeline,
             is_serving: false,
+            secrets_problem: None,
             pause: MIN_BACKOFF,
             reported: None,
             pushes: Transfers::new(1),
         }
     }
 
+    /// Falls back on the Secrets' last values, so that neither an outage of the API server nor a Secret that
+    /// is deleted with its cluster keeps WAL from a working store. The backup task reports such a Secret.
     async fn open(&mut self) -> anyhow::Result<PgBackRest> {
-        let repository = repository::open_own(self.context, self.destination, "archive", None).await?;
+        const TASK: &str = "archive";
+        self.secrets_problem = None;
+        let repository = match repository::open_own(self.context, self.destination, TASK, None).await {
+            Ok(repository) => repository,
+            Err(error) => {
+                let earlier = repository::reopen_own(self.context, self.destination, TASK).await?;
+                let Some(repository) = earlier else { return Err(error) };
+                self.secrets_problem = Some(format!("{error:#}"));
+                repository
+            }
+        };
         let settings = self.context.cluster_config.settings()?;
         let repositories = settings.backup.as_ref().map_or(1, |backup| backup.written().count());
         self.pushes = Transfers::new(transfers::affordable(&repository, repositories));
