@@ -110,6 +110,8 @@ async fn restore_and_verify(
     let (plan, mut end) =
         replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
+    // The verification can take hours, and WAL that is archived meanwhile must not count as restored.
+    let last_segment = source.await_info().await.0.last_segment().map(str::to_owned);
     // A user who names a timeline has chosen among them.
     if plan.target.timeline.is_none() {
         restored.later_timeline = Box::pin(timelines::find_later(&source, &info, &end)).await?;
@@ -144,7 +146,7 @@ async fn restore_and_verify(
     recovery::verify_and_stop(context, binaries, &collations, !restore.skip_verification).await?;
     let from = RestoredFrom {
         cluster_uid: selected.uid.clone(),
-        last_segment: source.await_info().await.0.last_segment().map(str::to_owned),
+        last_segment,
         to_target: restore.target.is_some(),
         former_major: None,
         took_over: false,

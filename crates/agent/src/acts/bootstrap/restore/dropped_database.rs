@@ -44,11 +44,12 @@ pub(super) async fn find_position(
     Ok(Some(lsn))
 }
 
-fn describe_choice(_plan: &RestorePlan, database: &str, mark: Lsn, end: Lsn) -> String {
+fn describe_choice(plan: &RestorePlan, database: &str, mark: Lsn, end: Lsn) -> String {
     format!(
         "the database {database} is unusable at the target, because DROP DATABASE had begun: \
-         to get it back, set bootstrap.restore.target to {{lsn: {mark}, exclusive: true}}; \
-         to go without it, set it to {{lsn: {end}, exclusive: true}}"
+         to get it back, set bootstrap.restore.target to {}; to go without it, set it to {}",
+        plan.advised_target_before(mark),
+        plan.advised_target_before(end)
     )
 }
 

@@ -6,12 +6,13 @@
 use anyhow::{bail, ensure};
 use api::{RestoreEnd, Restored};
 use backup::{BackupInfo, Info};
-use ha::Lsn;
+use ha::{Lsn, Position};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::original::{OriginalPosition, OriginalReport};
 use super::plan::RestorePlan;
 use super::recovery::ReplayEnd;
+use crate::backups::reading::lineage::end_of;
 
 /// Fails if WAL is known to be missing before the target.
 pub(super) fn judge(
@@ -58,8 +59,11 @@ pub(super) fn judge(
     let Some(target) = plan.target.time.as_ref().map(|time| time.0.as_second()) else {
         return Ok(restored(RestoreEnd::EndOfArchive, None));
     };
-    // A backup that began after the target shows that the WAL up to the target is complete.
-    let is_later = |backup: &BackupInfo| backup.timestamp.start > target && !ends_after(backup, end.lsn);
+    // A backup that began after the target shows that the WAL up to the target is complete, if the replay has
+    // passed its end. A position on another branch of the history shows nothing.
+    let is_replayed = |stop: Position| stop.lsn <= end.lsn && end.history.contains(stop);
+    let is_later =
+        |backup: &BackupInfo| backup.timestamp.start > target && end_of(backup).is_ok_and(is_replayed);
     if original.position().is_some() || info.backup.iter().any(is_later) {
         return Ok(restored(RestoreEnd::Target, None));
     }

@@ -92,9 +92,19 @@ impl RestorePlan {
 
     /// The YAML of a target that ends this restore at `lsn`.
     pub(super) fn advised_target(&self, lsn: Lsn) -> String {
+        format!("{{{}}}", self.position_fields(lsn))
+    }
+
+    /// The YAML of a target that ends this restore before the record at `lsn`.
+    pub(super) fn advised_target_before(&self, lsn: Lsn) -> String {
+        format!("{{{}, exclusive: true}}", self.position_fields(lsn))
+    }
+
+    /// Without the user's timeline, the same LSN would restore the data of the newest one.
+    fn position_fields(&self, lsn: Lsn) -> String {
         match self.target.timeline {
-            Some(timeline) => format!("{{lsn: {lsn}, timeline: {timeline}}}"),
-            None => format!("{{lsn: {lsn}}}"),
+            Some(timeline) => format!("lsn: {lsn}, timeline: {timeline}"),
+            None => format!("lsn: {lsn}"),
         }
     }
 
