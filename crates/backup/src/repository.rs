@@ -170,7 +170,12 @@ impl PgBackRest {
     /// The store refuses the removal, or `full` is the only full backup.
     pub async fn expire(&self, full: &str, remaining: usize) -> Result<(), Error> {
         // The configuration file sets a retention so large that all WAL would be kept. Override it here.
-        let arguments = [format!("--set={full}"), format!("--repo1-retention-archive={remaining}")];
+        let arguments = [
+            format!("--set={full}"),
+            format!("--repo1-retention-archive={remaining}"),
+            // By default pgBackRest keeps a copy of each backup's manifest for ever.
+            "--repo1-retention-history=0".to_owned(),
+        ];
         self.run_command("expire", &arguments.map(OsString::from), LONG_TIMEOUT).await.map(drop)
     }
 

@@ -314,7 +314,12 @@ async fn expiring_a_backup_removes_its_dependents_and_its_wal() {
     let now = info.backup.last().unwrap().timestamp.stop;
     let retention = backup::RetentionPolicy { full: 1, days: 0 };
     assert_eq!(retention.expired(&info, now, |_| false), [&names[0]]);
+    let history = fixture.directory.path().join("s3/backups/here/uid/backup/postgres/backup.history");
+    let old_manifest = history.join("2020/20200101-000000F.manifest.gz");
+    std::fs::create_dir(history.join("2020")).unwrap();
+    std::fs::write(&old_manifest, "old").unwrap();
     repository.expire(&names[0], 1).await.unwrap();
+    assert!(!old_manifest.exists(), "the manifests of expired backups pile up");
     let info = repository.info().await.unwrap();
     assert_eq!(kinds(&info), [BackupKind::Full, BackupKind::Incremental]);
     assert_eq!(info.archive[0].min, info.backup[0].archive.start, "older segments are removed");

@@ -121,8 +121,7 @@ async fn run_backup_step(
 
     let settings = context.cluster_config.settings()?;
     let backup = settings.backup.as_ref().context("spec.backup is gone")?;
-    let retention =
-        backup.find_written(Some(destination.name())).context("the repository is gone")?.retention();
+    let retention = || current_retention(context, destination);
     // Expiry comes first, to make room for the backup. A failed expiry must not prevent the backup.
     let expired = expire(&repository, &info, &wal, retention).await;
     if matches!(expired, Ok(true)) {
@@ -259,21 +258,29 @@ async fn report_progress(destination: &Destination, repository: &PgBackRest, due
     }
 }
 
-/// Returns whether any backup had expired.
+fn current_retention(context: &BackupContext, destination: &Destination) -> anyhow::Result<RetentionPolicy> {
+    let settings = context.cluster_config.settings()?;
+    let backup = settings.backup.as_ref().context("spec.backup is gone")?;
+    let wanted = backup.find_written(Some(destination.name())).context("the repository is gone")?.retention();
+    Ok(RetentionPolicy { full: wanted.full.unwrap_or_default(), days: wanted.days.unwrap_or_default() })
+}
+
+/// Returns whether any backup had expired. Asks for the retention before each removal, so that a user who
+/// corrects a mistyped one keeps the backups that are left.
 async fn expire(
     repository: &PgBackRest,
     info: &Info,
     wal: &OwnWal,
-    retention: api::Retention,
+    retention: impl Fn() -> anyhow::Result<RetentionPolicy>,
 ) -> anyhow::Result<bool> {
-    let retention = RetentionPolicy {
-        full: retention.full.unwrap_or_default(),
-        days: retention.days.unwrap_or_default(),
-    };
+    let policy = retention()?;
     let now = Timestamp::now().as_second();
-    let expired = retention.expired(info, now, |backup| gaps::is_abandoned(backup, &wal.history, wal.size));
+    let expired = policy.expired(info, now, |backup| gaps::is_abandoned(backup, &wal.history, wal.size));
     let all = info.full_backups().count();
     for (index, full) in expired.iter().enumerate() {
+        if retention()? != policy {
+            break;
+        }
         repository.expire(full, all - index - 1).await.context("an old backup cannot be removed")?;
         tracing::info!(full, "an expired backup was removed, with the backups that depended on it");
     }
