@@ -157,7 +157,9 @@ fn request_status(
     let is_older = before.backup.as_ref().is_some_and(|backup| Some(&backup.restorable_from) < earliest);
     match before.phase {
         Some(BackupPhase::Completed) if is_complete || is_older => {
-            let message = "the retention of the repository has removed this backup".to_owned();
+            let message = "the repository no longer has this backup: either the retention has removed it, \
+                or the repository was moved, and the backup is still in the former place"
+                .to_owned();
             return PostgresBackupStatus {
                 phase: Some(BackupPhase::Expired),
                 message: Some(message),
@@ -201,8 +203,8 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
     };
     if !backup.is_written() {
         return Err(format!(
-            "the cluster {name} only restores from its repository: take readOnly out of spec.backup there, \
-             or delete this object"
+            "the cluster {name} only restores from its repository: add a writable repository with another \
+             prefix to spec.backup there, or delete this object"
         ));
     }
     // Use the repository that the spec names, else the one that the status names, else the first writable
