@@ -161,7 +161,7 @@ async fn report_result(context: &BackupsContext, cluster: &PostgresCluster, stat
         context.events.publish(cluster, Severity::Warning, reason, "RestoreDrill", &note).await;
     } else {
         tracing::info!(namespace, cluster = name, "a restore drill has passed");
-        let note = "everything was restored into a temporary cluster, and every check held";
+        let note = "all that was archived was restored into a temporary cluster, and every check held";
         let reason = reasons::RESTORE_DRILL_PASSED;
         context.events.publish(cluster, Severity::Normal, reason, "RestoreDrill", note).await;
     }

@@ -98,27 +98,38 @@ pub async fn reconcile_backups(
     if cluster.metadata.deletion_timestamp.is_some() || cluster.spec.paused {
         return Ok(Some(Action::await_change()));
     }
-    let BackupPlan { requests, statuses, missing, outdated } = make_plan(&cluster, objects, Timestamp::now());
+    let published = apply_plan(calls, &cluster, objects).await;
+    // A PostgresBackup that Kubernetes refuses must not hold up the drills.
+    let next = continue_drill(context, &cluster).await?;
+    let next = if published? {
+        next
+    } else {
+        Some(next.map_or(SETTINGS_RETRY_INTERVAL, |next| next.min(SETTINGS_RETRY_INTERVAL)))
+    };
+    Ok(Some(next.map_or_else(Action::await_change, Action::requeue)))
+}
+
+/// Returns whether the open requests are in the members' settings.
+async fn apply_plan(
+    calls: &Calls,
+    cluster: &PostgresCluster,
+    objects: Vec<PostgresBackup>,
+) -> Result<bool, Error> {
+    let BackupPlan { requests, statuses, missing, outdated } = make_plan(cluster, objects, Timestamp::now());
     let text = (!requests.is_empty()).then(|| serde_json::to_string(&requests).unwrap_or_default());
     // Write the statuses first, and then the list of requests that the leader reads. Once a request leaves
     // that list, the leader forgets that its backup failed. So the failure must already be in the status.
     for (object, status) in &statuses {
         write_status(calls, object, status).await?;
     }
-    let published = settings_entry::write(calls, &cluster, names::BACKUPS_KEY, text.as_ref()).await?;
+    let published = settings_entry::write(calls, cluster, names::BACKUPS_KEY, text.as_ref()).await?;
     for object in &outdated {
         calls.delete(object, Deletion::SAME).await?;
     }
     for object in &missing {
         create(calls, object).await?;
     }
-    let next = continue_drill(context, &cluster).await?;
-    let next = if published {
-        next
-    } else {
-        Some(next.map_or(SETTINGS_RETRY_INTERVAL, |next| next.min(SETTINGS_RETRY_INTERVAL)))
-    };
-    Ok(Some(next.map_or_else(Action::await_change, Action::requeue)))
+    Ok(published)
 }
 
 /// Reports the missing cluster in the status of each PostgresBackup that still waits for its backup.

@@ -57,6 +57,9 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     step(&world).await;
     let made = temporary(&world).await.unwrap();
     assert_eq!([&made.labels()["team"], &made.spec.common_metadata.labels["team"]], ["shop"; 2]);
+    for labels in [made.labels(), &made.spec.common_metadata.labels] {
+        assert_eq!(labels["velero.io/exclude-from-backup"], "true");
+    }
     let owner = world.cluster("pg").await.uid().unwrap();
     assert_eq!(made.owner_references()[0].uid, owner);
     assert_eq!(made.spec.storage.size.to_string(), "3Gi", "as large as the members' volumes");
@@ -89,4 +92,25 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     let refused = operator.calls.delete(&theirs, kubernetes::delete::Deletion::SAME).await.unwrap_err();
     let refused = format!("{refused:?}");
     assert!(refused.contains("nothing that people ask for"), "{refused}");
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_refused_backup_object_holds_up_no_drill() {
+    let (world, operator) = cluster_without_agents("drills-refused").await;
+    drop(operator);
+    let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
+    let backup = json!({"repositories": [{"name": "main", "s3": s3}], "restoreDrill": {"cron": "0 * * * *"}});
+    world.edit("pg", json!({"backup": backup})).await;
+    let last = json!({"name": "a", "finishedAt": "2026-12-24T00:00:00Z", "size": 1, "engineVersion": "2"});
+    // The API server refuses an object that is named after this backup.
+    let stored = json!({
+        "name": "no name", "type": "full", "startedAt": "2026-12-24T00:00:00Z", "duration": "90s",
+        "restorableFrom": "2026-12-24T00:01:30Z", "size": 5000, "storedSize": 70,
+    });
+    let repository = json!({"name": "main", "lastBackup": last, "backups": [stored]});
+    report(&world, &json!({"clusterUid": "u", "repositories": [repository]})).await;
+    make_due(&world).await;
+    Box::pin(reconcile_backups(&context(&world).await, &world.namespace, "pg")).await.unwrap_err();
+    assert!(world.status("pg").await.restore_drill.unwrap().running.is_some());
 }

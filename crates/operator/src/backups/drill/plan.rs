@@ -10,6 +10,7 @@ use api::{
     LastDrill, Obstacle, PostgresCluster, RestoreDrillStatus, RunningDrill,
     conditions::{reasons, types},
     cron::Cron,
+    names,
 };
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Time};
@@ -22,6 +23,8 @@ use crate::dereference::facts::{pod_phase, scheduling_failure};
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the drill's pod may take to start. A node or a volume may have to be provisioned first.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
+/// A drill whose container has been restarted this often counts as failing.
+const MAX_RESTARTS: i32 = 3;
 
 #[derive(Debug, PartialEq)]
 pub(super) enum DrillStep {
@@ -122,6 +125,9 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
         _ => {}
     }
 
+    if let Some(why) = pod.and_then(describe_restarts) {
+        return DrillState::Blocked { why, timeout: FAILURE_TIMEOUT };
+    }
     let is_leaving = pod.is_some_and(|pod| pod.metadata.deletion_timestamp.is_some());
     if pod.and_then(pod_phase) == Some("Running") && !is_leaving {
         return DrillState::Running;
@@ -129,6 +135,17 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
     let unscheduled = pod.and_then(|pod| scheduling_failure(pod)?.message.as_ref());
     let why = unscheduled.map(|why| format!(": {why}")).unwrap_or_default();
     DrillState::blocked(format!("the pod of the temporary cluster does not run{why}"))
+}
+
+/// A member that is killed reports no failure and begins its restore anew, so its drill would never end.
+fn describe_restarts(pod: &Pod) -> Option<String> {
+    let containers = pod.status.as_ref()?.container_statuses.as_ref()?;
+    let container = containers.iter().find(|it| it.name == names::CONTAINER)?;
+    let count = container.restart_count;
+    let reason = container.last_state.as_ref().and_then(|it| it.terminated.as_ref()?.reason.as_deref());
+    let reason = reason.unwrap_or("unknown");
+    (count >= MAX_RESTARTS)
+        .then(|| format!("the restoring container was restarted {count} times (last reason: {reason})"))
 }
 
 pub(super) fn advance(
@@ -313,5 +330,18 @@ mod tests {
         let last = advance_at("29T05:03", fails()).last.unwrap();
         assert_eq!((last.passed, last.error.as_deref()), (false, Some("no bucket")));
         assert_eq!(last.duration.as_std(), Duration::from_secs((49 * 60 + 3) * 60));
+    }
+
+    #[test]
+    fn a_container_that_keeps_being_killed_blocks_the_drill() {
+        let state = |restarts: i32| {
+            let killed = pod(&json!({"phase": "Running", "containerStatuses": [{
+                "name": names::CONTAINER, "restartCount": restarts,
+                "lastState": {"terminated": {"reason": "OOMKilled", "exitCode": 137}},
+            }]}));
+            state_of(&temporary("False", reasons::INITIALISING), Some(&killed))
+        };
+        assert_eq!(state(2), DrillState::Running);
+        assert!(matches!(state(3), DrillState::Blocked { why, .. } if why.contains("OOMKilled")));
     }
 }

@@ -39,6 +39,9 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
         allow_missing_database: true,
         ..Restore::default()
     };
+    // Velero drops owner references, so a restored temporary cluster would stay and block all later drills.
+    let mut common_metadata = spec.common_metadata.clone();
+    common_metadata.labels.insert("velero.io/exclude-from-backup".to_owned(), "true".to_owned());
     let least = json!({"storage": &spec.storage});
     let spec = PostgresClusterSpec {
         version: Some(choices.version),
@@ -50,7 +53,7 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
         scheduling: Some(scheduling(&name, spec.scheduling.clone().unwrap_or_default())),
         security_context: spec.security_context.clone(),
         service_account: drill.service_account.clone().or_else(|| spec.service_account.clone()),
-        common_metadata: spec.common_metadata.clone(),
+        common_metadata,
         network_policy: spec.network_policy,
         bootstrap: Bootstrap {
             init: Init { sql: Vec::new(), ..spec.bootstrap.init.clone() },

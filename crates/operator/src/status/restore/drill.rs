@@ -28,6 +28,7 @@ pub(in crate::status) fn passed(inputs: &StatusInputs<'_>) -> Option<WantedCondi
     }
     let until = restored_until.as_ref().map(|until| format!(" up to the last commit at {}", until.0));
     let until = until.unwrap_or_default();
-    let message = format!("at {}, everything was restored{until}, within {duration}", started_at.0);
+    let message =
+        format!("at {}, all that was archived was restored{until}, within {duration}", started_at.0);
     Some(WantedCondition::new(TYPE, true, reasons::RESTORE_DRILL_PASSED, message))
 }
