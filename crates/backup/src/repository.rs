@@ -163,6 +163,19 @@ impl PgBackRest {
         self.run_command("backup", &arguments, LONG_TIMEOUT).await.map(drop)
     }
 
+    /// Whether the newest full backup has lost its manifest. `info` lists such a backup, and those that need
+    /// it, until the next backup begins.
+    ///
+    /// # Errors
+    /// The store cannot be read.
+    pub async fn has_lost_last_full(&self, info: &Info) -> Result<bool, Error> {
+        let Some(full) = info.backup.iter().rfind(|backup| backup.kind == BackupKind::Full) else {
+            return Ok(false);
+        };
+        let files = self.list_directory(&format!("backup/{STANZA}/{}", full.label)).await?;
+        Ok(!files.iter().any(|file| file == "backup.manifest"))
+    }
+
     /// Removes the full backup `full` and the backups that depend on it. Also removes the WAL that is older
     /// than the oldest remaining full backup. `remaining` is the number of full backups left afterwards.
     ///

@@ -24,7 +24,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 26] = [
+const TESTS: [(&str, Test); 27] = [
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
@@ -35,6 +35,7 @@ const TESTS: [(&str, Test); 26] = [
     ("identity-for-a-restore", |it| Box::pin(identity::serves_a_restore(it))),
     ("store-without-tls", |it| Box::pin(identity::plain_http_is_explicit(it))),
     ("history-is-renewed", |it| Box::pin(lifecycle::history_is_renewed(it))),
+    ("full-backup-is-lost", |it| Box::pin(lifecycle::lost_full_backup_is_replaced(it))),
     ("info-files-are-lost", |it| Box::pin(lifecycle::info_files_are_lost(it))),
     ("rolled-back-on-one-timeline", |it| Box::pin(roll_back::on_one_timeline(it))),
     ("rolled-back-over-a-switchover", |it| Box::pin(roll_back::over_a_switchover(it))),
@@ -53,7 +54,8 @@ const TESTS: [(&str, Test); 26] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 12] = [
+const LONG: [&str; 13] = [
+    "full-backup-is-lost",
     "secret-without-api-server",
     "secret-deleted-before-stop",
     "past-discarded-wal",

@@ -117,13 +117,19 @@ async fn run_backup_step(
     if let Some(closed) = &closed {
         gaps::forget(&context.archiving, destination, closed);
     }
-    let is_last_useless = info.last_backup().is_some_and(|last| !gaps::is_recoverable(last, &info, &wal));
+    let is_full_lost = repository.has_lost_last_full(&info).await?;
+    if is_full_lost {
+        tracing::warn!(repository = destination.name(), "the files of the last full backup are gone");
+    }
+    let is_last_useless =
+        is_full_lost || info.last_backup().is_some_and(|last| !gaps::is_recoverable(last, &info, &wal));
 
     let settings = context.cluster_config.settings()?;
     let backup = settings.backup.as_ref().context("spec.backup is gone")?;
     let retention = || current_retention(context, destination);
     // Expiry comes first, to make room for the backup. A failed expiry must not prevent the backup.
-    let expired = expire(&repository, &info, &wal, retention).await;
+    // The retention would count a lost backup, and remove a good one in its place.
+    let expired = if is_full_lost { Ok(false) } else { expire(&repository, &info, &wal, retention).await };
     if matches!(expired, Ok(true)) {
         update_status(&repository.info().await?);
     }

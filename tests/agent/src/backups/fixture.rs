@@ -7,7 +7,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use api::{RepositoryStatus, names};
 use postgres::{Binaries, Session};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::store::Store;
 use crate::objects::{CLUSTER, LONG_TIMEOUT};
@@ -55,8 +55,11 @@ impl BackedUpCluster {
     }
 
     pub(super) fn request_backup(&self, uid: &str, kind: &str) {
+        self.set_backup_requests(&json!([{"uid": uid, "repository": "main", "type": kind}]));
+    }
+
+    pub(super) fn set_backup_requests(&self, requests: &Value) {
         let mut map = self.api.get("configmaps", &names::settings(CLUSTER)).unwrap();
-        let requests = json!([{"uid": uid, "repository": "main", "type": kind}]);
         map["data"][names::BACKUPS_KEY] = requests.to_string().into();
         self.api.put("configmaps", map);
     }

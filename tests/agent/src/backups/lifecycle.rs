@@ -3,7 +3,7 @@
 use std::fs;
 use std::time::SystemTime;
 
-use anyhow::{anyhow, ensure};
+use anyhow::{Context as _, anyhow, ensure};
 use serde_json::{Value, json};
 
 use super::fixture::{BackedUpCluster, PREFIX};
@@ -53,4 +53,19 @@ pub(super) async fn info_files_are_lost(cluster: &BackedUpCluster) -> anyhow::Re
     cluster.switch_wal("pg-0").await?;
     cluster.wait_for_report("a new backup", |it| it.last_backup.is_some() && it.last_backup != first).await?;
     cluster.wait_for_backups(1).await.map(drop)
+}
+
+pub(super) async fn lost_full_backup_is_replaced(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    cluster.start(1).await?;
+    let full = cluster.wait_for_backups(1).await?.last_backup.context("there is no backup")?.name;
+    cluster.request_backup("second", "incremental");
+    cluster.wait_for_backups(2).await?;
+    cluster.kill_all();
+    // The operator withdraws a request that is completed.
+    cluster.set_backup_requests(&json!([]));
+    fs::remove_dir_all(cluster.store.path(PREFIX).join("backup/postgres").join(&full))?;
+    cluster.member("pg-0").start();
+    let new = cluster.wait_for_backups(1).await?.last_backup.context("there is no backup")?.name;
+    ensure!(!new.starts_with(&full), "{new} needs the lost backup");
+    Ok(())
 }
