@@ -41,6 +41,8 @@ pub struct Inquiry {
     /// Former members whose volumes still exist, and passive members. [`ha::lost_record`] decides whether they
     /// must answer.
     pub former: BTreeSet<MemberName>,
+    /// Those of `former` that the spec no longer has. No pod comes for them, so waiting does not help.
+    pub removed: BTreeSet<MemberName>,
     /// Addresses of the running members.
     pub addresses: BTreeMap<MemberName, IpAddr>,
     /// The UID that identifies the cluster's data.
@@ -98,17 +100,23 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
     };
     let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
     let identity = observed.data_identity().or_else(|| cluster.uid()).unwrap_or_default();
-    let spares = cluster.spec.pools.iter().filter(|pool| pool.role == PoolRole::Spare);
-    let mut electable: Vec<_> = spares.map(|pool| (names::pool(&name, &pool.name), pool.instances)).collect();
-    electable.push((names::stateful_set(&name), cluster.spec.instances));
-    let is_member = |member: &MemberName| {
-        electable.iter().any(|(set, instances)| {
-            let wanted = |ordinal| cluster.spec.instances == 0 || i64::from(ordinal) < i64::from(*instances);
-            names::ordinal(set, &member.0).is_some_and(wanted)
-        })
-    };
-    let (members, former) = claims.filter_map(member).partition(is_member);
-    Some(Inquiry { members, former, addresses: addresses(cluster, observed), identity })
+    let volumes: Vec<MemberName> = claims.filter_map(member).collect();
+    let removed = volumes.iter().filter(|it| !is_in_spec(cluster, it, |_| true)).cloned().collect();
+    let (members, former) =
+        volumes.into_iter().partition(|it| is_in_spec(cluster, it, |role| *role == PoolRole::Spare));
+    Some(Inquiry { members, former, removed, addresses: addresses(cluster, observed), identity })
+}
+
+/// Whether the spec has this member in the default pool, or in a pool whose role `counts`.
+fn is_in_spec(cluster: &PostgresCluster, member: &MemberName, counts: fn(&PoolRole) -> bool) -> bool {
+    let name = cluster.name_any();
+    let pools = cluster.spec.pools.iter().filter(|pool| counts(&pool.role));
+    let mut sets: Vec<_> = pools.map(|pool| (names::pool(&name, &pool.name), pool.instances)).collect();
+    sets.push((names::stateful_set(&name), cluster.spec.instances));
+    sets.iter().any(|(set, instances)| {
+        let wanted = |ordinal| cluster.spec.instances == 0 || i64::from(ordinal) < i64::from(*instances);
+        names::ordinal(set, &member.0).is_some_and(wanted)
+    })
 }
 
 fn addresses(cluster: &PostgresCluster, observed: &ObservedObjects) -> BTreeMap<MemberName, IpAddr> {
@@ -137,18 +145,24 @@ pub fn choose_record(inquiry: &Inquiry, replies: &Replies) -> Result<Record, Str
             Err("the members' copies are the record of another cluster".to_owned())
         }
         Ok(record) => Ok(record),
-        Err(why) => Err(explain(&why, replies)),
+        Err(why) => Err(explain(&why, &inquiry.removed, replies)),
     }
 }
 
-fn explain(why: &NotRebuilt, replies: &Replies) -> String {
+fn explain(why: &NotRebuilt, removed: &BTreeSet<MemberName>, replies: &Replies) -> String {
     let NotRebuilt::Silent { members } = why else { return why.to_string() };
     let reason = |name: &MemberName| match replies.get(name) {
+        Some(Err(NoCopyReason::NoPod)) | None if removed.contains(name) => {
+            format!("{name} was removed from the cluster, but its volume may keep a newer record")
+        }
         Some(Err(silence)) => format!("{name} {silence}"),
         Some(Ok(_)) | None => format!("{name} {}", NoCopyReason::NoPod),
     };
     let reasons: Vec<String> = members.iter().map(reason).collect();
-    format!("{why} ({})", reasons.join(", "))
+    // While a current member is silent, its answer may still make those of the removed ones unnecessary.
+    let needs_human = members.is_subset(removed);
+    let advice = if needs_human { "; restore the record yourself from the other members" } else { "" };
+    format!("{why} ({}){advice}", reasons.join(", "))
 }
 
 pub async fn restore_record(

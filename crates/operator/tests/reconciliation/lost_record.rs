@@ -176,6 +176,39 @@ fn a_former_member_may_be_silent_and_one_that_the_cluster_still_has_may_not() {
 }
 
 #[test]
+fn a_removed_member_that_must_answer_is_called_removed() {
+    let mut observed = lost();
+    observed.claims.push(claim("pgdata-pg-3"));
+    let asked = inquiry(&ours(), &observed).expect("an inquiry");
+    let mut all = replies();
+    for kept in all.values_mut().filter_map(|reply| reply.as_mut().ok()) {
+        kept.sealed_below = Some(Epoch(3));
+        kept.boot = Boot(2);
+    }
+    all.insert(name(3), Err(NoCopyReason::NoPod));
+    let why = choose_record(&asked, &all).expect_err("the leader has restarted");
+    assert!(why.contains("pg-3 was removed") && why.contains("restore the record yourself"), "{why}");
+
+    all.remove(&name(0));
+    let why = choose_record(&asked, &all).expect_err("the leader is silent");
+    assert!(why.contains("pg-0 has no running pod") && !why.contains("yourself"), "{why}");
+}
+
+#[test]
+fn a_passive_member_is_removed_only_with_its_pool() {
+    let mut observed = lost();
+    observed.claims.push(claim("pgdata-pg--reports-0"));
+    let passive = BTreeSet::from([MemberName("pg--reports-0".to_owned())]);
+    let mut cluster = ours();
+    assert_eq!(inquiry(&cluster, &observed).expect("an inquiry").removed, passive);
+
+    cluster.spec.pools = parse(json!([{"name": "reports", "role": "reporting", "instances": 1}]));
+    let asked = inquiry(&cluster, &observed).expect("an inquiry");
+    assert_eq!(asked.former, passive);
+    assert!(asked.removed.is_empty());
+}
+
+#[test]
 fn nothing_is_restored_without_a_copy_of_this_clusters_record() {
     let none = |n| (name(n), Ok(Kept { record: None, ..kept(n, 1) }));
     let all: Replies = (0..3).map(none).collect();
