@@ -94,7 +94,8 @@ impl World {
         }
     }
 
-    pub(crate) fn view(&self, m: usize) -> Option<View> {
+    /// What the agent knows, except for its peers' announcements.
+    pub(crate) fn view_without_peers(&self, m: usize) -> Option<View> {
         let member = self.members.get(m)?;
         let pod = member.pod.as_ref()?;
         let agent = pod.agent.as_ref()?;
@@ -130,7 +131,7 @@ impl World {
             record,
             promise: member.promise.clone(),
             postgres: self.postgres_view(member, agent.busy),
-            peers: agent.peers.clone(),
+            peers: BTreeMap::new(),
             route,
             swapping: agent.pending.is_some(),
             // The simulator does not need this flag, because `postgres` is `Busy` during a promotion.
@@ -240,8 +241,10 @@ impl World {
         }
         self.drive_upgrade(m);
         self.observe_volume(m, life);
-        let Some(view) = self.view(m) else { return };
+        let Some(mut view) = self.view_without_peers(m) else { return };
         let Some(agent) = self.agent_mut(m, life) else { return };
+        // The view borrows the announcements for this turn, because copying them slows every seed down.
+        view.peers = std::mem::take(&mut agent.peers);
         let decision = ha::decide(&mut agent.memory, &view, clock);
         let changed = agent.decision.because != decision.because
             || agent.decision.suspects != decision.suspects
@@ -284,6 +287,7 @@ impl World {
         let Some(member) = self.members.get_mut(m) else { return };
         let wake = decision.wake_at.map(|at| member.world_time(at));
         let Some(agent) = member.agent_mut(life) else { return };
+        agent.peers = view.peers;
         let planned = agent.next_tick;
         let at = (now + HEARTBEAT).min(wake.unwrap_or(u64::MAX)).max(now + MS);
         if planned <= now || at < planned {

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use clap::Parser;
@@ -13,8 +14,10 @@ use ha::Rules;
 use sim::faults::FAULTS;
 use sim::mutation::{Serves, WorldRules};
 use sim::run::run_without;
-use sim::{Mutation, SeedKind, mutation_table, parallel, replay, run, scenario};
+use sim::summary::Summary;
+use sim::{Feature, Features, Mutation, SeedKind, mutation_table, parallel, replay, run, scenario};
 
+const DEFAULT_SEEDS: u64 = 100;
 /// How many seeds are tried before a mutation counts as undetected.
 const MUTATION_SEEDS: u64 = 600;
 
@@ -26,6 +29,10 @@ struct Arguments {
     /// How many seeds to run.
     #[arg(long)]
     seeds: Option<u64>,
+    /// Begin no more seeds after this time, such as 90s, 20m or 2h.
+    #[arg(long = "for", value_name = "TIME", value_parser = parse_duration)]
+    #[arg(conflicts_with_all = ["seed", "mutations", "digest"])]
+    duration: Option<Duration>,
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
@@ -65,28 +72,15 @@ struct Arguments {
     /// Inject no faults. Checks that the leader never changes and an idle cluster writes nothing (L2, L3).
     #[arg(long)]
     calm: bool,
-    /// Use asynchronous mode. Checks that there is one primary at a time, that data loss stays within
-    /// `maxLag`, and that the cluster recovers (A1, A2, A3).
-    #[arg(long)]
-    asynchronous: bool,
-    /// Let session proxies delay every clean stop of a primary.
-    #[arg(long)]
-    proxies: bool,
-    /// Add spares, reporting members and shadows, which are removed and come back with other roles.
-    #[arg(long)]
-    pools: bool,
-    /// Set `acrossZones`, and lose each zone once the cluster has settled.
-    #[arg(long, conflicts_with_all = ["asynchronous", "pools"])]
-    zones: bool,
-    /// Add a consumer of a logical slot, and a subscription (S9, S10).
-    #[arg(long, conflicts_with = "asynchronous")]
-    logical: bool,
-    /// Ask for major upgrades, with faults after their steps.
-    #[arg(long, conflicts_with = "logical")]
-    upgrades: bool,
-    /// Hurt one volume at a time, and restore etcd.
-    #[arg(long, conflicts_with_all = ["upgrades", "pools", "logical", "zones"])]
-    volumes: bool,
+    /// Give every world these features.
+    #[arg(long, value_name = "FEATURES", value_delimiter = ',')]
+    with: Vec<Feature>,
+    /// Let each seed draw its features.
+    #[arg(long, conflicts_with_all = ["with", "mutation", "mutations"])]
+    mixed: bool,
+    /// With --mixed: fail unless each allowed pair of features has this many unexcused seeds.
+    #[arg(long, value_name = "SEEDS", conflicts_with_all = ["seed", "mutations", "digest"])]
+    per_pair: Option<u64>,
     /// Inject these kinds of faults much more often.
     #[arg(long, value_delimiter = ',', value_parser = FAULTS.map(|(name, ..)| name))]
     focus: Vec<String>,
@@ -101,22 +95,25 @@ struct Arguments {
     jobs: Option<usize>,
 }
 
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    let in_unit = |(unit, seconds)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(seconds);
+    let seconds = [('s', 1), ('m', 60), ('h', 3600)].into_iter().find_map(in_unit);
+    seconds.map(Duration::from_secs).ok_or("write a whole number and a unit, such as 90s, 20m or 2h")
+}
+
 impl Arguments {
-    fn command_for(&self, seed: u64) -> String {
+    fn kind_of(&self, seed: u64, common: SeedKind) -> SeedKind {
+        if self.mixed { SeedKind { features: Features::draw(seed), ..common } } else { common }
+    }
+
+    /// The command that replays a seed. It names the features, so it stays valid when the draw changes.
+    fn command_for(&self, seed: u64, features: Features) -> String {
         let mut command = format!("cargo xtask sim --seed {seed}");
-        for (flag, given) in [
-            ("--calm", self.calm),
-            ("--asynchronous", self.asynchronous),
-            ("--proxies", self.proxies),
-            ("--pools", self.pools),
-            ("--zones", self.zones),
-            ("--logical", self.logical),
-            ("--upgrades", self.upgrades),
-            ("--volumes", self.volumes),
-        ] {
-            if given {
-                command.extend([" ", flag]);
-            }
+        if self.calm {
+            command.push_str(" --calm");
+        }
+        if features != Features::NONE {
+            command.extend([" --with ", &features.to_string()]);
         }
         for (flag, names) in [("--mutation", &self.mutation), ("--focus", &self.focus)] {
             if !names.is_empty() {
@@ -142,18 +139,9 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
     if arguments.mutations {
         return mutations(&arguments);
     }
-    let mut kind = SeedKind {
-        faults: !arguments.calm,
-        asynchronous: arguments.asynchronous,
-        proxies: arguments.proxies,
-        pools: arguments.pools,
-        zones: arguments.zones,
-        logical: arguments.logical,
-        upgrades: arguments.upgrades,
-        volumes: arguments.volumes,
-        focus: &[],
-    };
-    let (mut rules, mut world_rules) = (Rules::default(), WorldRules::default());
+    let mut kind = SeedKind { faults: !arguments.calm, ..SeedKind::with(&arguments.with) };
+    let mut rules = Rules::default();
+    let mut world_rules = WorldRules::default();
     for name in arguments.mutation.iter().rev() {
         let mutation = Mutation::named(name).with_context(|| {
             let names: Vec<&str> = Mutation::all().map(|mutation| mutation.name).collect();
@@ -161,13 +149,11 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         })?;
         // The loop runs backwards, so that the first mutation on the command line decides `focus`.
         kind.focus = mutation.focus;
-        kind.asynchronous |= mutation.asynchronous;
-        kind.pools |= mutation.pools;
-        kind.zones |= mutation.zones;
-        kind.logical |= mutation.logical;
-        kind.upgrades |= mutation.upgrades;
-        kind.volumes |= mutation.volumes;
+        kind.features = kind.features.union(mutation.needs);
         mutation.switch_off(&mut rules, &mut world_rules);
+    }
+    if let Some(why) = kind.features.conflict() {
+        anyhow::bail!("no world has the features {}, because {why}", kind.features);
     }
     if !arguments.focus.is_empty() {
         let chosen =
@@ -179,102 +165,62 @@ pub(crate) fn run_task() -> anyhow::Result<()> {
         digests(&arguments, kind);
         return Ok(());
     }
-    match arguments.seed {
-        Some(seed) if arguments.shrink => shrink(seed, rules, world_rules, kind),
-        Some(seed) => {
-            let outcome = run(seed, rules, world_rules, kind, true);
-            println!("{outcome:#?}");
-            anyhow::ensure!(outcome.violation.is_none(), "seed {seed} fails");
-            Ok(())
-        }
-        None => seeds(&arguments, rules, world_rules, kind),
+    let Some(seed) = arguments.seed else { return seeds(&arguments, rules, world_rules, kind) };
+    let kind = arguments.kind_of(seed, kind);
+    if arguments.shrink {
+        return shrink(seed, rules, world_rules, kind);
     }
+    let outcome = run(seed, rules, world_rules, kind, true);
+    println!("{outcome:#?}");
+    anyhow::ensure!(outcome.violation.is_none(), "seed {seed} fails");
+    Ok(())
 }
 
 fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: SeedKind) -> anyhow::Result<()> {
     let jobs = arguments.jobs.unwrap_or_else(parallel::cores);
-    let count = arguments.seeds.unwrap_or(100);
-    let (outcomes, processor) = parallel::all(
+    let default_count = if arguments.duration.is_some() { u32::MAX.into() } else { DEFAULT_SEEDS };
+    let started = Instant::now();
+    let is_over = || arguments.duration.is_some_and(|duration| started.elapsed() >= duration);
+    let (outcomes, processor_seconds) = parallel::all(
         jobs,
-        count,
+        arguments.seeds.unwrap_or(default_count),
         |number| {
-            let outcome = run(arguments.from + number, rules, world_rules, kind, false);
+            let seed = arguments.from + number;
+            let outcome = run(seed, rules, world_rules, arguments.kind_of(seed, kind), false);
             if let Some(violation) = &outcome.violation {
-                let seed = arguments.from + number;
-                println!("seed {seed}: {violation}; again: {}", arguments.command_for(seed));
+                println!(
+                    "seed {seed}: {violation}; again: {}",
+                    arguments.command_for(seed, outcome.features)
+                );
             }
             outcome
         },
-        |outcome| outcome.violation.is_some() && !arguments.keep_going,
+        |outcome| is_over() || (outcome.violation.is_some() && !arguments.keep_going),
     );
-    let sum =
-        |value: fn(&sim::SeedOutcome) -> u64| outcomes.iter().map(|(_, outcome)| value(outcome)).sum::<u64>();
-    let failed = sum(|outcome| u64::from(outcome.violation.is_some()));
-    let hours = sim::dice::seconds(sum(|outcome| outcome.simulated)) / 3600.0;
-    println!(
-        "{} seeds, {hours:.2} cluster-hours, {} events, {} commits, {} s without any, {} faults, {} elections, {} terms, {failed} failing seeds, {} left with one copy that waits for a human, {} forced promotions; {processor:.0} s of processor time, {:.1} cluster-hours per core-minute",
-        outcomes.len(),
-        sum(|outcome| outcome.events),
-        sum(|outcome| outcome.acknowledged),
-        sum(|outcome| outcome.gaps) / sim::dice::SECOND,
-        sum(|outcome| outcome.fault_count),
-        sum(|outcome| outcome.elections),
-        sum(|outcome| outcome.epochs),
-        sum(|outcome| u64::from(outcome.waits_for_human)),
-        sum(|outcome| outcome.forced),
-        hours / (processor / 60.0)
-    );
-    if kind.volumes {
-        let mut excused = std::collections::BTreeMap::new();
-        for limit in outcomes.iter().filter_map(|(_, outcome)| outcome.excused) {
-            *excused.entry(limit).or_insert(0) += 1;
-        }
-        println!(
-            "{} faults of volumes or etcd; excused seeds: {excused:?}",
-            sum(|outcome| outcome.hurt_volumes)
-        );
-    }
-    if kind.logical {
-        println!(
-            "{} slots failed over, {} blocked, {} rows confirmed",
-            sum(|outcome| outcome.logical.slots_failed_over),
-            sum(|outcome| outcome.logical.slots_blocked),
-            sum(|outcome| outcome.logical.rows_confirmed),
-        );
-    }
-    if kind.upgrades {
-        println!(
-            "{} upgrades committed, {} of them late, {} reverted, {} elections before a commit and {} just after one, {} conversions discarded, {} former copies replaced",
-            sum(|outcome| outcome.upgrades.committed),
-            sum(|outcome| outcome.upgrades.late_commits),
-            sum(|outcome| outcome.upgrades.reverted),
-            sum(|outcome| outcome.upgrades.elections_before_commit),
-            sum(|outcome| outcome.upgrades.elections_after_commit),
-            sum(|outcome| outcome.upgrades.conversions_discarded),
-            sum(|outcome| outcome.upgrades.former_copies_replaced),
-        );
-    }
-    if kind.pools {
-        println!(
-            "{} leading spares removed, {} passive members started while the record named them, {} spools trimmed, {} shadows cloned anew, {} advances",
-            sum(|outcome| outcome.pools.leading_spares_removed),
-            sum(|outcome| outcome.pools.passive_while_named),
-            sum(|outcome| outcome.pools.spools_trimmed),
-            sum(|outcome| outcome.pools.shadows_recloned),
-            sum(|outcome| outcome.pools.advances),
-        );
+    let outcomes = outcomes.into_iter().map(|(_, outcome)| outcome).collect();
+    let summary = Summary { outcomes, processor_seconds };
+    println!("{}", summary.lines().join("\n"));
+    if arguments.mixed {
+        println!("{}", summary.pair_lines().join("\n"));
     }
     anyhow::ensure!(
-        failed == 0,
+        summary.failed() == 0,
         "the command beside a failing seed replays it, and finds the faults that matter with --shrink"
+    );
+    let least = arguments.per_pair.unwrap_or(0);
+    let rare: Vec<_> = Features::allowed_pairs().filter(|pair| summary.unexcused(*pair) < least).collect();
+    anyhow::ensure!(
+        rare.is_empty(),
+        "the pairs {rare:?} have fewer than {least} unexcused seeds: run more seeds, or narrow the excuses"
     );
     Ok(())
 }
 
 fn digests(arguments: &Arguments, kind: SeedKind) {
-    let (jobs, count) = (arguments.jobs.unwrap_or_else(parallel::cores), arguments.seeds.unwrap_or(100));
-    let (digests, _) =
-        parallel::all(jobs, count, |number| sim::run::digest(arguments.from + number, kind), |_| false);
+    let jobs = arguments.jobs.unwrap_or_else(parallel::cores);
+    let count = arguments.seeds.unwrap_or(DEFAULT_SEEDS);
+    let digest_of = |seed| sim::run::digest(seed, arguments.kind_of(seed, kind));
+    let (digests, _) = parallel::all(jobs, count, |number| digest_of(arguments.from + number), |_| false);
     for (number, digest) in digests {
         println!("{} {digest:016x}", arguments.from + number);
     }

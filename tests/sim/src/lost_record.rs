@@ -154,7 +154,7 @@ impl World {
     fn answer_of(&self, m: usize) -> Option<Kept> {
         let agent = self.members.get(m)?.agent()?;
         if !self.world_rules.rebuild_closed {
-            let mut view = self.view(m)?;
+            let mut view = self.view_without_peers(m)?;
             (view.record, view.swapping) = (RecordView::Missing, false);
             return kept(&agent.memory, &view);
         }
@@ -251,16 +251,22 @@ impl World {
         self.on_record_restored();
     }
 
+    /// A member that is gone for good never answers, and only a human can do without its answer.
+    fn is_gone(&self, name: &MemberName) -> bool {
+        self.members.iter().position(|member| member.name == *name).is_some_and(|m| !self.is_deployed(m))
+    }
+
+    pub(crate) fn rebuild_awaits_only_gone_members(&self) -> bool {
+        let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());
+        matches!(why, Some(NotRebuilt::Silent { members }) if members.iter().all(|name| self.is_gone(name)))
+    }
+
     /// After the last fault, checks that the operator restored the record, unless that needs a human (L1).
     pub(crate) fn check_record_restored(&mut self) {
         let lost = self.api.hidden == Some(Hidden::Missing);
         let why = self.operators.as_ref().and_then(|all| all.not_rebuilt.as_ref());
-        // A member that is gone for good never answers, and only a human can do without its answer.
-        let is_gone = |name: &MemberName| {
-            self.members.iter().position(|member| member.name == *name).is_some_and(|m| !self.is_deployed(m))
-        };
         let silent = match why {
-            Some(NotRebuilt::Silent { members }) => !members.iter().any(is_gone),
+            Some(NotRebuilt::Silent { members }) => !members.iter().any(|name| self.is_gone(name)),
             other => other.is_none(),
         };
         if lost && silent && self.operators.is_some() {

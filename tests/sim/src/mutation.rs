@@ -8,6 +8,7 @@ mod world_rules;
 
 use ha::{Rule, Rules};
 
+use crate::features::{Feature, Features};
 use crate::run::SeedKind;
 pub use world_rules::WorldRules;
 
@@ -33,7 +34,6 @@ pub enum Cost {
 }
 
 #[derive(Debug, Clone, Copy)]
-#[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Mutation {
     /// The name on the command line and in the table.
     pub name: &'static str,
@@ -41,18 +41,8 @@ pub struct Mutation {
     pub serves: Serves,
     /// Faults that are made much more frequent, to expose the mutation sooner.
     pub focus: &'static [&'static str],
-    /// The mutation is tested in asynchronous mode.
-    pub asynchronous: bool,
-    /// The mutation is tested in worlds with pools.
-    pub pools: bool,
-    /// The mutation is tested in worlds with zones.
-    pub zones: bool,
-    /// The mutation is tested in worlds with logical replication.
-    pub logical: bool,
-    /// The mutation is tested in worlds with major upgrades.
-    pub upgrades: bool,
-    /// The mutation is tested in worlds with faulty volumes.
-    pub volumes: bool,
+    /// The features of the worlds in which the mutation is tested.
+    pub needs: Features,
     /// With the rule off, the cluster only stalls (L1), because other rules prevent data loss.
     pub stands_still: bool,
     switch: fn(&mut Rules, &mut WorldRules),
@@ -64,12 +54,7 @@ const fn safety(name: &'static str, what: &'static str, switch: fn(&mut Rules, &
         what,
         serves: Serves::Safety,
         focus: &[],
-        asynchronous: false,
-        pools: false,
-        zones: false,
-        logical: false,
-        upgrades: false,
-        volumes: false,
+        needs: Features::NONE,
         stands_still: false,
         switch,
     }
@@ -87,17 +72,7 @@ impl Mutation {
     }
 
     pub fn kind(&self) -> SeedKind {
-        SeedKind {
-            faults: true,
-            asynchronous: self.asynchronous,
-            proxies: false,
-            pools: self.pools,
-            zones: self.zones,
-            logical: self.logical,
-            upgrades: self.upgrades,
-            volumes: self.volumes,
-            focus: self.focus,
-        }
+        SeedKind { features: self.needs, faults: true, focus: self.focus }
     }
 
     const fn focused(self, focus: &'static [&'static str]) -> Self {
@@ -112,24 +87,8 @@ impl Mutation {
         Self { stands_still: true, ..self }
     }
 
-    const fn in_asynchronous_mode(self) -> Self {
-        Self { asynchronous: true, ..self }
-    }
-
-    const fn with_pools(self) -> Self {
-        Self { pools: true, ..self }
-    }
-
-    const fn with_zones(self) -> Self {
-        Self { zones: true, ..self }
-    }
-
-    const fn with_logical(self) -> Self {
-        Self { logical: true, ..self }
-    }
-
-    const fn with_upgrades(self) -> Self {
-        Self { upgrades: true, ..self }
+    const fn needing(self, feature: Feature) -> Self {
+        Self { needs: self.needs.with(feature), ..self }
     }
 
     const GENERAL: &'static [Self] = &[
@@ -219,7 +178,7 @@ impl Mutation {
             |r, _| r.switch_off(Rule::StartOnce),
         )
         .focused(&["renewal"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "lead-on-without-lock",
             "a later life keeps leading although an older one may still run elsewhere (§2)",
@@ -358,14 +317,14 @@ impl Mutation {
             "nobody kills a container whose PID 1 hangs (§5, I15)",
             |_, w| w.liveness_probe = false,
         )
-        .in_asynchronous_mode()
+        .needing(Feature::Asynchronous)
         .focused(&["supervisor"]),
         safety(
             "patient-probe-in-async",
             "asynchronous mode has the liveness probe of quorum mode (§5, A1)",
             |_, w| w.quick_probe_in_async = false,
         )
-        .in_asynchronous_mode()
+        .needing(Feature::Asynchronous)
         .focused(&["supervisor"]),
         safety(
             "unheard-leader",
@@ -385,49 +344,49 @@ impl Mutation {
             |r, _| r.switch_off(Rule::DeadlineBeforeRequest),
         )
         .focused(&["lease"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "lease-renewed-meanwhile",
             "a lease that had ended when a member sealed itself is not checked again when it wins (§5)",
             |r, _| r.switch_off(Rule::LeaseAtWin),
         )
         .focused(&["blind"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "lease-of-a-look",
             "an agent that has forgotten when it renewed its lease counts it from when it read the record (§5)",
             |r, _| r.switch_off(Rule::OwnLease),
         )
         .focused(&["forgetting"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "grant-forgotten",
             "a member that has confirmed the leader elects another one as soon as the lease ends (§5)",
             |r, _| r.switch_off(Rule::KeepGrant),
         )
         .focused(&["outlast"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "lag-not-known",
             "a member with unknown lag wins in asynchronous mode (§1.2)",
             |r, _| r.switch_off(Rule::LagIsKnown),
         )
         .focused(&["wishes", "laggard"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "planned-laggard",
             "a planned successor need not hold everything, although another may (§4)",
             |r, _| r.switch_off(Rule::PlannedHoldsAll),
         )
         .focused(&["leave", "laggard"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "wall-clock",
             "deadlines use the wall clock, which can be changed (§5)",
             |_, w| w.boottime = false,
         )
         .focused(&["clock", "partition"])
-        .in_asynchronous_mode(),
+        .needing(Feature::Asynchronous),
         safety(
             "route-emptied-blindly",
             "the operator empties the write route without comparing versions (K3)",
@@ -484,88 +443,88 @@ impl Mutation {
                 w.passive_name = false;
             },
         )
-        .with_pools(),
+        .needing(Feature::Pools),
         safety(
             "passive-acknowledges",
             "a passive member streams under the name that its volume had as a spare (M2)",
             |_, w| w.passive_name = false,
         )
         .focused(&["api", "api-link"])
-        .with_pools(),
+        .needing(Feature::Pools),
         safety("passive-stands", "a reporting member runs for election if the settings let it (M3)", |r, _| {
             r.switch_off(Rule::PassiveAbstains);
         })
-        .in_asynchronous_mode()
-        .with_pools(),
+        .needing(Feature::Asynchronous)
+        .needing(Feature::Pools),
         safety("release-when-full", "a shadow makes room by replaying early (M4)", |_, w| {
             w.delay_when_full = false;
         })
         .focused(&["disk"])
-        .with_pools(),
+        .needing(Feature::Pools),
         safety("release-past-fork", "a shadow releases whatever it has received (M5)", |r, _| {
             r.switch_off(Rule::ReleaseBeforeFork);
         })
         .focused(&["partition"])
-        .with_pools(),
+        .needing(Feature::Pools),
         safety("release-while-held", "a held shadow goes on replaying (M6)", |r, _| {
             r.switch_off(Rule::HoldStopsRelease);
         })
-        .with_pools(),
+        .needing(Feature::Pools),
         safety("clone-while-held", "a held shadow that cannot follow is cloned anew (M6)", |r, _| {
             r.switch_off(Rule::HoldStopsClone);
         })
         .focused(&["partition", "disk"])
-        .with_pools(),
+        .needing(Feature::Pools),
         safety(
             "passive-must-confirm",
             "without the API server, an asynchronous leader needs confirmations from passive members too (L4)",
             |r, _| r.switch_off(Rule::PassiveNeedNotConfirm),
         )
-        .in_asynchronous_mode()
-        .with_pools()
+        .needing(Feature::Asynchronous)
+        .needing(Feature::Pools)
         .standing_still(),
         safety("acks-within-zone", "a commit waits only for as many standbys as the leader's zone has (§6)", |r, _| {
             r.switch_off(Rule::AckFromAnotherZone);
         })
-        .with_zones()
+        .needing(Feature::Zones)
         .standing_still(),
         safety("short-slot-list", "decoding waits for fewer standbys than a commit does (§10)", |_, w| {
             w.list_all_slots = false;
         })
-        .with_logical(),
+        .needing(Feature::Logical),
         safety("stale-walsender", "a consumer goes on with a list that lacks a quorum of the new one (§10)", |_, w| {
             w.end_stale_consumers = false;
         })
-        .with_logical(),
+        .needing(Feature::Logical),
         safety("clone-without-halt", "decoding goes on while a clone advances a listed member's slot (§10)", |r, w| {
             r.switch_off(Rule::CloneAfterHalt);
             w.halt_for_clones = false;
         })
         .focused(&["lonely"])
-        .with_logical(),
+        .needing(Feature::Logical),
         safety("no-blocker", "a consumer can make its lost slot anew (§10)", |_, w| {
             w.block_lost_slots = false;
         })
         .focused(&["promote"])
-        .with_logical(),
+        .needing(Feature::Logical),
         safety("confirm-behind-gate", "a subscription connects while the gate is closed (§10)", |_, w| {
             w.gate_subscriptions = false;
         })
         .focused(&["postgres", "pod"])
-        .with_logical(),
+        .needing(Feature::Logical),
         safety("link-without-proof", "a standby links its files without having the shutdown checkpoint (§11)", |r, _| {
             r.switch_off(Rule::ProofBeforeLink);
         })
-        .with_upgrades(),
+        .needing(Feature::Upgrades),
         safety("commit-unconverted", "an upgrade is committed before the electorate is converted (§11)", |r, _| {
             r.switch_off(Rule::AllConverted);
         })
-        .with_upgrades(),
+        .needing(Feature::Upgrades),
         safety("any-system", "copies and positions of a former system count (§11)", |r, _| {
             r.switch_off(Rule::OneSystem);
         })
         .focused(&["controller", "pause"])
-        .with_upgrades(),
+        .needing(Feature::Upgrades),
         safety("no-pre-vote", "a member seals on its own suspicion alone (§4 step 2)", |r, _| r.switch_off(Rule::PreVote))
             .focused(&["lonely"])
             .serving(Serves::Progress(Cost::Epochs)),

@@ -379,8 +379,9 @@ impl World {
 
     /// Any running agent answers, even one that is cut off or frozen. Silence would only make the operator wait.
     fn leader_confirms(&self, record: &Record) -> bool {
-        let answer =
-            |m: usize| Some(ha::lost_record::known(&self.members.get(m)?.agent()?.memory, &self.view(m)?));
+        let answer = |m: usize| {
+            Some(ha::lost_record::known(&self.members.get(m)?.agent()?.memory, &self.view_without_peers(m)?))
+        };
         (0..self.member_count()).filter_map(answer).any(|known| known.confirm(record).is_ok())
     }
 

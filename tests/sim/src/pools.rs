@@ -147,6 +147,12 @@ impl World {
         })
     }
 
+    /// The members for which `is_deployed` holds, without the zombies. Nobody repairs the others' volumes.
+    pub(crate) fn deployed_members(&self) -> impl Iterator<Item = &Member> {
+        let deployed = self.members.iter().enumerate().filter(|(m, it)| self.is_deployed(*m) && !it.zombie);
+        deployed.map(|(_, member)| member)
+    }
+
     pub(crate) fn has_volume(&self, m: usize) -> bool {
         self.pool(m).is_none_or(|pool| pool.added_at.is_some())
     }

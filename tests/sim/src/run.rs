@@ -10,6 +10,7 @@ use ha::{DurabilityMode, Role, Rules};
 use crate::dice::{Dice, SECOND};
 use crate::event::Event;
 use crate::faults;
+use crate::features::{Feature, Features};
 use crate::invariants::asynchronous::max_lag;
 use crate::invariants::limits::Limit;
 use crate::logical::LogicalCounts;
@@ -39,6 +40,7 @@ const FOCUSED: u64 = 200;
 
 #[derive(Debug)]
 pub struct SeedOutcome {
+    pub features: Features,
     /// The first violated invariant.
     pub violation: Option<String>,
     /// An invariant was violated in this case, which the protocol does not cover.
@@ -73,39 +75,23 @@ pub struct SeedOutcome {
 
 /// The options of a simulated world, apart from its seed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct SeedKind {
+    pub features: Features,
     pub faults: bool,
-    pub asynchronous: bool,
-    /// Whether session proxies delay every clean stop of a primary.
-    pub proxies: bool,
-    /// Whether the cluster has spares, reporting members and shadows, which come and go.
-    pub pools: bool,
-    /// Whether commits must reach another zone, and each zone is lost at the end.
-    pub zones: bool,
-    /// Whether a consumer reads a logical slot, and the cluster subscribes to a publisher.
-    pub logical: bool,
-    /// Whether a user asks for major upgrades.
-    pub upgrades: bool,
-    /// Whether volumes hang, fail, go back in time or get damaged, and etcd is restored.
-    pub volumes: bool,
     /// Faults that are made much more frequent. If any are listed, an even seed gets only these faults.
     pub focus: &'static [&'static str],
 }
 
+impl SeedKind {
+    /// A world with these features and the usual faults.
+    pub fn with(features: &[Feature]) -> Self {
+        Self { features: features.iter().copied().collect(), faults: true, focus: &[] }
+    }
+}
+
 impl Default for SeedKind {
     fn default() -> Self {
-        Self {
-            faults: true,
-            asynchronous: false,
-            proxies: false,
-            pools: false,
-            zones: false,
-            logical: false,
-            upgrades: false,
-            volumes: false,
-            focus: &[],
-        }
+        Self::with(&[])
     }
 }
 
@@ -127,7 +113,7 @@ pub fn run_without(
     if trace || !skip.is_empty() {
         world.notes = Some(RefCell::default());
     }
-    run_to_end(&mut world)
+    run_to_end(&mut world, kind.features)
 }
 
 /// A hash of everything that happens with this seed: decisions, actions, records, and every event with its
@@ -135,7 +121,7 @@ pub fn run_without(
 pub fn digest(seed: u64, kind: SeedKind) -> u64 {
     let mut world = prepared(seed, Rules::default(), WorldRules::default(), kind, false);
     world.digest = Some(RefCell::default());
-    let outcome = run_to_end(&mut world);
+    let outcome = run_to_end(&mut world, kind.features);
     let mut digest = world.digest.take().map(RefCell::into_inner).unwrap_or_default();
     (outcome.events, outcome.acknowledged, outcome.epochs, outcome.violation).hash(&mut digest);
     digest.finish()
@@ -148,9 +134,9 @@ fn proxy_wait(dice: &mut Dice) -> u64 {
 }
 
 pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind, trace: bool) -> World {
-    let new = if kind.pools {
+    let new = if kind.features.has(Feature::Pools) {
         World::with_pools
-    } else if kind.upgrades {
+    } else if kind.features.has(Feature::Upgrades) {
         World::small
     } else {
         World::new
@@ -166,7 +152,7 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
             *weight = 0;
         }
     }
-    if kind.asynchronous {
+    if kind.features.has(Feature::Asynchronous) {
         world.settings.mode = DurabilityMode::Async;
         let lag = max_lag(seed);
         world.settings.max_lag_bytes = lag;
@@ -175,16 +161,16 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
             member.settings.max_lag_bytes = lag;
         }
     }
-    if kind.zones {
+    if kind.features.has(Feature::Zones) {
         zones::assign_zones(&mut world);
     }
-    if kind.logical {
+    if kind.features.has(Feature::Logical) {
         world.start_logical_replication();
     }
-    if kind.upgrades {
+    if kind.features.has(Feature::Upgrades) {
         world.start_upgrades();
     }
-    if kind.volumes {
+    if kind.features.has(Feature::Volumes) {
         world.start_disks();
     } else if seed % 5 == 4 {
         // Beside older agents, the other rules must hold without those for shortened logs.
@@ -193,7 +179,7 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
             member.settings.compares_logs = false;
         }
     }
-    if kind.proxies {
+    if kind.features.has(Feature::Proxies) {
         world.proxy_wait = proxy_wait(&mut world.dice);
     }
     world.start_operator();
@@ -232,7 +218,7 @@ fn recovers_early(world: &mut World) -> bool {
     false
 }
 
-fn run_to_end(world: &mut World) -> SeedOutcome {
+fn run_to_end(world: &mut World, features: Features) -> SeedOutcome {
     let is_early = recovers_early(world);
     let waits_for_human =
         !is_early && (leader_has_last_copy(world) || world.lost_leader || world.lost_too_much());
@@ -249,12 +235,15 @@ fn run_to_end(world: &mut World) -> SeedOutcome {
     if world.violation.is_none() && is_settled && world.passive_are_dead() {
         check_authority(world);
     }
-    if is_settled {
+    if is_settled && world.violation.is_none() {
         zones::lose_each_zone(world);
         faults::disks::drills::run_drill(world);
+        // These faults hit a whole cluster one at a time, so no limit excuses their outcome.
+        world.oracle.limit = None;
     }
     let excused = world.oracle.limit.filter(|_| world.violation.take().is_some());
     SeedOutcome {
+        features,
         violation: world.violation.take(),
         excused,
         hurt_volumes: world.disks.as_ref().map_or(0, |disks| disks.hurt),
@@ -307,6 +296,7 @@ fn check_authority(world: &mut World) {
     let before = serving(world);
     world.api.down = true;
     run_until(world, world.now + OUTAGE);
+    world.api.down = false;
     if world.violation.is_none() && serving(world) != before {
         world.report_violation("L4: the leader has stopped for want of passive members".to_owned());
     }

@@ -29,9 +29,13 @@ pub(crate) fn assign_zones(world: &mut World) {
 
 pub(crate) fn lose_each_zone(world: &mut World) {
     let zones: BTreeSet<String> = world.settings.zones.values().cloned().collect();
+    // A single member has only one zone, and nothing survives its loss.
+    if zones.len() < 2 {
+        return;
+    }
     for zone in zones {
         // A member whose rewind has failed may be waiting for a human, and then it has no usable copy.
-        if world.violation.is_none() && world.members.iter().all(|it| it.zombie || !it.promise.rewinding) {
+        if world.violation.is_none() && world.deployed_members().all(|it| !it.promise.rewinding) {
             lose_zone(world, &zone);
         }
     }
@@ -68,8 +72,9 @@ fn find_violation(world: &World, zone: &str, survivors: &[usize]) -> Option<Stri
     if world.leader().is_none_or(|leader| !survivors.contains(&leader)) {
         return Some(format!("L1: nobody is elected without {zone}"));
     }
-    let blocks =
-        world.settings.when_short == WhenShort::Block && survivors.len() <= world.settings.acks as usize;
+    // Passive and removed members acknowledge nothing.
+    let voters = survivors.iter().filter(|m| world.is_active(**m)).count();
+    let blocks = world.settings.when_short == WhenShort::Block && voters <= world.settings.acks as usize;
     if !blocks && world.now.saturating_sub(world.oracle.acknowledged_at) > 5 * SECOND {
         return Some(format!("L1: nothing is acknowledged without {zone}"));
     }

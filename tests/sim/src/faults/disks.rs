@@ -5,10 +5,13 @@
 pub(crate) mod drills;
 pub(crate) mod driver;
 
+use std::collections::BTreeSet;
+
 use ha::{PageDamage, Promise};
 
 use crate::dice::{Dice, SECOND, seconds};
 use crate::event::Event;
+use crate::major_upgrade::directories::Conversion;
 use crate::member::{Data, Member};
 use crate::world::World;
 
@@ -29,6 +32,7 @@ pub struct Disk {
 pub(crate) struct Snapshot {
     promise: Promise,
     data: Option<Data>,
+    conversion: Option<Conversion>,
 }
 
 #[derive(Debug)]
@@ -40,20 +44,42 @@ pub struct Disks {
     snapshot: Option<Snapshot>,
     /// The volume that has last lost WAL, and when.
     pub(crate) shortened: Option<(u64, u64)>,
+    /// Each volume that has gone back to before a conversion, with the system of that conversion.
+    lost_conversions: BTreeSet<(u64, u64)>,
     pub(crate) hurt: u64,
 }
 
 impl World {
     pub(crate) fn start_disks(&mut self) {
         let dice = Dice::new(self.seed ^ 0xD15C);
-        self.disks = Some(Disks { dice, victim: None, snapshot: None, shortened: None, hurt: 0 });
+        self.disks = Some(Disks {
+            dice,
+            victim: None,
+            snapshot: None,
+            shortened: None,
+            lost_conversions: BTreeSet::new(),
+            hurt: 0,
+        });
         self.later(7 * SECOND, Event::DiskTurn);
     }
 
     pub(crate) fn run_disk_turn(&mut self) {
         let Some(disks) = self.disks.as_mut().filter(|_| !self.calm) else { return };
-        let (pause, snapshot, victim) = (disks.dice.millis(500, 5_000), disks.snapshot.take(), disks.victim);
+        let pause = disks.dice.millis(500, 5_000);
         self.later(pause, Event::DiskTurn);
+        self.inject_disk_fault();
+    }
+
+    /// Whether the fault after a step of an upgrade hits a volume. The usual turns seldom meet an attempt.
+    pub(super) fn draws_disk_fault(&mut self) -> bool {
+        self.disks.as_mut().is_some_and(|disks| disks.dice.permille(500))
+    }
+
+    /// Completes a pending rollback, or hurts a volume if the last victim is whole again.
+    pub(super) fn inject_disk_fault(&mut self) {
+        let Some(disks) = &mut self.disks else { return };
+        let snapshot = disks.snapshot.take();
+        let victim = disks.victim;
         let hurt = self.members.iter().position(|member| !member.zombie && Some(member.volume) == victim);
         let is_alone = self.newest().electorates.first().is_none_or(|it| it.members.is_empty());
         self.inject_numbered(|world| match (hurt, snapshot) {
@@ -175,10 +201,13 @@ impl World {
         }
     }
 
+    pub(crate) fn has_lost_conversion(&self, member: &Member, system: u64) -> bool {
+        self.disks.as_ref().is_some_and(|disks| disks.lost_conversions.contains(&(member.volume, system)))
+    }
+
     fn snapshot_of(&self, m: usize) -> Option<Snapshot> {
-        self.members
-            .get(m)
-            .map(|Member { promise, data, .. }| Snapshot { promise: promise.clone(), data: data.clone() })
+        let Member { promise, data, conversion, .. } = self.members.get(m)?;
+        Some(Snapshot { promise: promise.clone(), data: data.clone(), conversion: conversion.clone() })
     }
 
     fn roll_back_in_outage(&mut self, m: usize, snapshot: Snapshot) {
@@ -190,12 +219,17 @@ impl World {
     }
 
     /// The member's pod must have ended.
-    fn roll_back(&mut self, m: usize, Snapshot { promise, data }: Snapshot) {
+    fn roll_back(&mut self, m: usize, Snapshot { promise, data, conversion }: Snapshot) {
         let end = data.as_ref().map(|data| data.wal.position());
         self.say(|| format!("FAULT pg-{m}: its volume goes back to {end:?}"));
         self.judge_rolled_back(m, &promise);
-        if let Some(member) = self.members.get_mut(m) {
-            (member.promise, member.data) = (promise, data);
+        if let Some((disks, member)) = self.disks.as_mut().zip(self.members.get_mut(m)) {
+            let undone = member.conversion.as_ref().map(|it| it.copy);
+            let undone = undone.filter(|copy| conversion.as_ref().is_none_or(|older| older.copy != *copy));
+            disks.lost_conversions.extend(undone.map(|copy| (member.volume, copy.system_identifier)));
+            member.promise = promise;
+            member.data = data;
+            member.conversion = conversion;
         }
         self.note_shortened(m);
     }

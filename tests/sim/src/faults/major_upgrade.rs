@@ -32,6 +32,10 @@ impl World {
         if self.calm {
             return;
         }
+        if self.draws_disk_fault() {
+            self.inject_disk_fault();
+            return;
+        }
         self.inject_numbered(|world| {
             let m = if world.dice.permille(600) { m } else { world.victim() };
             match world.dice.between(0, 13) {

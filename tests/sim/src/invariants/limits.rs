@@ -1,10 +1,11 @@
-//! The cases that the protocol does not cover, as `docs/failover.md` lists them (§12).
+//! The cases that the protocol does not cover, as `docs/reference/failover.md` lists them (§12).
 //!
 //! No fault is withheld for their sake. A world that has reached a limit is excused from then on, and is counted.
 
 use ha::{Action, Decision, Promise, Purpose, Record, RecordView, View};
 
 use crate::dice::SECOND;
+use crate::major_upgrade::major_of;
 use crate::member::Member;
 use crate::world::World;
 
@@ -36,6 +37,11 @@ impl World {
     pub(crate) fn is_shortened(&self, member: &Member) -> bool {
         let shortened = self.disks.as_ref().and_then(|disks| disks.shortened);
         !member.zombie && shortened.is_some_and(|(volume, _)| volume == member.volume)
+    }
+
+    /// Whether the member has lost WAL, and knows that its log may still lack commits.
+    pub(super) fn is_unproven_after_loss(&self, member: &Member) -> bool {
+        self.is_shortened(member) && member.agent().is_none_or(|agent| !agent.memory.is_proven())
     }
 
     /// Whether `m` has lost WAL since the life that `record` names. Its log then says nothing about that life.
@@ -101,6 +107,7 @@ impl World {
                 && !(member.zombie || promise.rewinding || promise.catching_up.is_some())
                 && member.data.as_ref().is_some_and(|data| data.readable_end.is_none())
                 && promise.bootstrap == ha::Bootstrap::Member
+                && has_recorded_system(member, record)
                 && self.holds_all(member)
         })
     }
@@ -127,4 +134,11 @@ impl World {
             self.reach(Limit::StaleMember);
         }
     }
+}
+
+/// A volume that has gone back to before its conversion has the commits, but in a system that nobody starts.
+fn has_recorded_system(member: &Member, record: &Record) -> bool {
+    let converted = member.conversion.as_ref().map(|conversion| conversion.copy.system_identifier);
+    member.data.as_ref().is_some_and(|data| data.major == major_of(record))
+        || converted.is_some_and(|system| record.system_identifier == Some(system))
 }

@@ -12,12 +12,14 @@ impl World {
             return;
         }
         let record = self.data(m).and_then(|data| data.wal.at(end));
-        // A copy that is lost or half rewound does not vote.
+        // A copy that is lost or half rewound does not vote. One that has lost WAL makes an election wait for
+        // all voters (§12), and `rely_on` judges the outcome.
         let votes_without = |id: &MemberId| {
             self.members.iter().any(|member| {
                 let (promise, data) = (&member.promise, member.data.as_ref());
                 let votes = !member.zombie && !promise.rewinding && promise.catching_up.is_none();
                 votes
+                    && !self.is_unproven_after_loss(member)
                     && promise.incarnation == id.incarnation
                     && data.is_some_and(|it| it.wal.at(end) != record)
             })

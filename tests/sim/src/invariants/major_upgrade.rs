@@ -35,15 +35,21 @@ impl World {
 
     /// The commit makes every unconverted copy useless, so no electorate may name one (S6).
     fn judge_upgrade_committed(&mut self, m: usize, old: &Record, new: &Record) {
+        // The leader cannot know that a volume has gone back since its member reported the conversion.
+        let went_back =
+            |member: &Member| new.system_identifier.is_some_and(|it| self.has_lost_conversion(member, it));
+        let leader_went_back = self.members.get(m).is_some_and(went_back);
         let is_left_behind = |member: &Member| {
             let names = |it: &Electorate| it.leader == member.id() || it.members.contains(&member.id());
             let system = member.conversion.as_ref().map(|it| it.copy.system_identifier);
             !member.zombie && old.electorates.iter().any(names) && system != new.system_identifier
         };
-        if let Some(left) = self.members.iter().position(is_left_behind) {
+        if let Some(left) = self.members.iter().position(|it| is_left_behind(it) && !went_back(it)) {
             self.report_violation(format!("S6: the upgrade is committed without the copy of pg-{left}"));
         }
-        self.must_hold_all(m, "S1");
+        if !leader_went_back {
+            self.must_hold_all(m, "S1");
+        }
         self.count_upgrade(|counts| &mut counts.committed);
         if self.members.get(m).and_then(Member::agent).is_none_or(|agent| !agent.upgrade.needs_revert) {
             self.count_upgrade(|counts| &mut counts.late_commits);

@@ -176,10 +176,12 @@ impl World {
         let due = self.now.saturating_sub(self.replay_of(m).map_or(0, |(_, delay)| delay) + RELEASE_SLACK);
         let next = theirs.wal.records.iter().skip(ours.wal.end());
         let overdue = next.filter_map(|rec| pools.oracle.committed_at(rec.id)).any(|at| at < due);
+        // A shadow only reports damaged WAL, because a clone would give up its past.
+        let is_damaged = self.members.get(m).is_some_and(|it| it.promise.damaged_wal_end.is_some());
         self.members.get(m).and_then(Member::standby).is_some_and(|standby| standby.upstream.is_none())
             && self.receives_from(m, leader)
             && ours.wal.common(&theirs.wal) == ours.wal.end()
-            && !overdue
+            && (!overdue || is_damaged)
     }
 }
 

@@ -116,8 +116,9 @@ impl World {
 
     pub(super) fn advance_upgrade_act(&mut self, m: usize) -> Option<()> {
         let now = self.now;
-        let member = self.members.get_mut(m)?;
-        let (is_stopping, is_full) = (member.agent()?.busy.is_some(), member.full_until > now);
+        let member = self.members.get_mut(m).filter(|member| member.disk.hung_until <= now)?;
+        let is_stopping = member.agent()?.busy.is_some();
+        let is_full = member.full_until > now;
         let Act { step, system, .. } =
             member.upgrade_driver()?.act.take_if(|act| act.due <= now && !is_stopping)?;
         let then = if is_full || self.has_mishap() { None } else { self.run_step(m, step, system) };
@@ -216,7 +217,8 @@ impl World {
         let standby = member.standby_mut()?;
         // A shutdown checkpoint ends the wait for open transactions (P29).
         (standby.stall, standby.silent_until) = (None, 0);
-        let data = member.data.as_mut()?;
+        // Replay never gets past a damaged record.
+        let data = member.data.as_mut().filter(|data| data.readable_end.is_none())?;
         (data.wal.flushed, data.restartpoint) = (data.wal.end(), data.wal.end());
         Some(AttemptStep::Proven { checkpoint: start_of_last_record(&data.wal) })
     }

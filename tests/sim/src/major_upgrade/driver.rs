@@ -77,7 +77,7 @@ impl World {
 
     /// The steps of an upgrade wait for the stored record, so the driver's retry after a full disk matters.
     fn store_record_again(&mut self, m: usize) -> Option<()> {
-        let member = self.members.get_mut(m).filter(|member| member.full_until <= self.now)?;
+        let member = self.members.get_mut(m).filter(|member| member.can_write(self.now))?;
         let agent = member.agent().filter(|agent| !agent.keeping && agent.hidden.is_none())?;
         let known = &agent.known.as_ref()?.record;
         if member.promise.last_record.as_ref().is_none_or(|stored| stored.is_older_than(known)) {

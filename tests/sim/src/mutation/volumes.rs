@@ -3,13 +3,14 @@
 use ha::{Rule, Rules};
 
 use super::{Mutation, WorldRules, safety};
+use crate::features::Feature;
 
 const fn on_volumes(
     name: &'static str,
     what: &'static str,
     switch: fn(&mut Rules, &mut WorldRules),
 ) -> Mutation {
-    Mutation { volumes: true, ..safety(name, what, switch) }
+    safety(name, what, switch).needing(Feature::Volumes)
 }
 
 pub(super) const MUTATIONS: &[Mutation] = &[
@@ -41,7 +42,7 @@ pub(super) const MUTATIONS: &[Mutation] = &[
     on_volumes("asynchronous-wait", "a restarted asynchronous leader waits for its peers (§12)", |r, _| {
         r.switch_off(Rule::AsyncAwaitsNobody);
     })
-    .in_asynchronous_mode(),
+    .needing(Feature::Asynchronous),
     on_volumes(
         "short-writer-follows",
         "a former leader that has lost its own WAL just follows (§12)",

@@ -113,7 +113,9 @@ impl World {
     /// Releases the commits that are due, up to `limit`.
     fn release(&mut self, m: usize, view: &View, limit: Position) -> Option<()> {
         let (replay, delay) = self.replay_of(m)?;
-        let is_full = self.members.get(m)?.full_until > self.now;
+        // A volume that had damaged WAL in a former role still has it, and replay stands at that record.
+        let member = self.members.get(m).filter(|member| member.promise.damaged_wal_end.is_none())?;
+        let is_full = member.full_until > self.now;
         let target = match replay {
             Replay::Until(time) => time,
             _ if is_full && !self.world_rules.delay_when_full => self.now,

@@ -5,7 +5,7 @@
 use std::fmt::Write;
 use std::process::Command;
 
-use sim::{SeedKind, run::digest};
+use sim::{Feature, SeedKind, run::digest};
 
 const SEEDS: u64 = 2;
 
@@ -15,11 +15,11 @@ fn kinds() -> [(SeedKind, &'static [&'static str]); 5] {
         (plain, &[]),
         (SeedKind { focus: &["promotion", "change"], ..plain }, &["--focus", "promotion,change"]),
         (
-            SeedKind { asynchronous: true, focus: &["renewal"], ..plain },
-            &["--asynchronous", "--focus", "renewal"],
+            SeedKind { focus: &["renewal"], ..SeedKind::with(&[Feature::Asynchronous]) },
+            &["--with", "asynchronous", "--focus", "renewal"],
         ),
-        (SeedKind { pools: true, ..plain }, &["--pools"]),
-        (SeedKind { upgrades: true, ..plain }, &["--upgrades"]),
+        (SeedKind::with(&[Feature::Pools]), &["--with", "pools"]),
+        (SeedKind::with(&[Feature::Upgrades]), &["--with", "upgrades"]),
     ]
 }
 

@@ -1,6 +1,7 @@
 //! Tests that run the simulator.
 
 mod determinism;
+mod features;
 mod gaps;
 mod replay;
 mod scenarios;

@@ -4,7 +4,7 @@
 use ha::Rules;
 use sim::mutation::WorldRules;
 use sim::pools::PoolCounts;
-use sim::{Mutation, SeedKind, SeedOutcome, run};
+use sim::{Feature, Mutation, SeedKind, SeedOutcome, run};
 
 fn seed(seed: u64, kind: SeedKind) -> SeedOutcome {
     run(seed, Rules::default(), WorldRules::default(), kind, false)
@@ -22,8 +22,8 @@ fn faults_break_no_invariant() {
 fn worlds_with_pools_break_no_invariant_and_reach_the_rare_paths() {
     let mut reached = [false; 5];
     for n in 1..=100 {
-        let outcome = seed(n, SeedKind { pools: true, ..SeedKind::default() });
-        assert_eq!(outcome.violation, None, "replay with matriarch-sim --pools --seed {n}");
+        let outcome = seed(n, SeedKind::with(&[Feature::Pools]));
+        assert_eq!(outcome.violation, None, "replay with matriarch-sim --with pools --seed {n}");
         let PoolCounts {
             leading_spares_removed,
             passive_while_named,
@@ -47,9 +47,8 @@ fn worlds_with_pools_break_no_invariant_and_reach_the_rare_paths() {
 fn worlds_with_upgrades_break_no_invariant_and_reach_the_rare_paths() {
     let mut reached = [false; 6];
     for n in 1..=300 {
-        let SeedOutcome { violation, upgrades, .. } =
-            seed(n, SeedKind { upgrades: true, ..SeedKind::default() });
-        assert_eq!(violation, None, "replay with matriarch-sim --upgrades --seed {n}");
+        let SeedOutcome { violation, upgrades, .. } = seed(n, SeedKind::with(&[Feature::Upgrades]));
+        assert_eq!(violation, None, "replay with matriarch-sim --with upgrades --seed {n}");
         let counts = [
             upgrades.committed,
             upgrades.reverted,
@@ -90,7 +89,7 @@ fn seeds_that_failed_once_break_no_invariant() {
 /// A force-deleted leader announces a switchover, a human declares it stopped, and its replacement has less WAL.
 #[test]
 fn a2_holds_during_a_switchover() {
-    let kind = SeedKind { asynchronous: true, pools: true, upgrades: true, ..SeedKind::default() };
+    let kind = SeedKind::with(&[Feature::Asynchronous, Feature::Pools, Feature::Upgrades]);
     assert_eq!(seed(311, kind).violation, None);
 }
 

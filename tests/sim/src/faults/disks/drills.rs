@@ -5,6 +5,7 @@ use ha::{DurabilityMode, RequestedSwitchover, WhenShort};
 
 use crate::dice::{MS, SECOND};
 use crate::event::Event;
+use crate::lost_record::REBUILD_DEADLINE;
 use crate::member::Member;
 use crate::run::{find_stall, run_until};
 use crate::world::World;
@@ -34,13 +35,11 @@ pub(crate) fn run_drill(world: &mut World) {
     };
     let standbys: Vec<usize> =
         world.active_members().filter(|(m, it)| *m != leader && !it.zombie).map(|(m, _)| m).collect();
-    let is_intact = |member: &Member| {
-        member.zombie || !(member.promise.rewinding || member.promise.page_damage.is_some())
-    };
-    if !world.members.iter().all(is_intact) {
+    let is_intact = |member: &Member| !member.promise.rewinding && member.promise.page_damage.is_none();
+    // Every drill needs a member that can take over.
+    if standbys.is_empty() || !world.deployed_members().all(is_intact) {
         return;
     }
-    world.oracle.limit = None;
     (world.settings.acks, world.settings.when_short) = (1, WhenShort::Continue);
     world.publish_settings();
     // A standby that rejects connections makes some outcomes uncertain.
@@ -54,9 +53,8 @@ pub(crate) fn run_drill(world: &mut World) {
     };
     let Some(drill) = drills.get(world.dice.index(drills.len())) else { return };
     let recovers = |world: &mut World| {
-        let is_repaired =
-            |it: &Member| it.zombie || it.data.as_ref().is_some_and(|data| !data.has_newer_pages);
-        within(world, 90, |world| find_stall(world).is_none() && world.members.iter().all(is_repaired))
+        let is_repaired = |it: &Member| it.data.as_ref().is_some_and(|data| !data.has_newer_pages);
+        within(world, 90, |world| find_stall(world).is_none() && world.deployed_members().all(is_repaired))
             .ok_or("the members do not recover")
     };
     for data in world.members.iter_mut().filter_map(|member| member.data.as_mut()) {
@@ -67,7 +65,6 @@ pub(crate) fn run_drill(world: &mut World) {
     } else if let Some(wrong) = world.client_violation() {
         world.report_violation(wrong);
     }
-    world.oracle.limit = None;
 }
 
 fn wait(world: &mut World, seconds: u64) {
@@ -218,6 +215,13 @@ fn restored_etcd(world: &mut World, leader: usize, standbys: &[usize]) -> Result
     wait(world, 150);
     world.operators = operators;
     world.restart_operator();
+    // After a restart of the leader, the operator also waits for removed and dead members, so a human acts.
+    if (0..world.member_count()).any(|m| !world.is_deployed(m)) {
+        run_until(world, world.now + REBUILD_DEADLINE);
+        if world.rebuild_awaits_only_gone_members() {
+            world.mend_record();
+        }
+    }
     Ok(())
 }
 
