@@ -68,7 +68,8 @@ impl ImageCheck {
         let is_pending = config.new_image.is_some()
             && CollationNote::load(&config.layout()).passed_pod.as_ref() != Some(&config.pod_uid);
         let missing = is_pending.then(extensions::find_missing_files).flatten();
-        let refusal = missing.map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, &why)));
+        let refusal = missing
+            .map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, extensions::MOUNTED_FIELD, &why)));
         Self { is_pending: is_pending.into(), refusal: refusal.unwrap_or_default() }
     }
 
@@ -85,10 +86,9 @@ pub(super) async fn forget_previous_image(context: &Context) -> anyhow::Result<(
     Ok(())
 }
 
-fn refuse_extensions(pod_uid: &str, why: &str) -> RefusedImage {
-    const FIELD: &str = "spec.postgres.extensionImages";
-    let message = format!("{FIELD}: {why}").chars().take(2048).collect();
-    RefusedImage { image: FIELD.to_owned(), pod_uid: pod_uid.to_owned(), message }
+fn refuse_extensions(pod_uid: &str, field: &str, why: &str) -> RefusedImage {
+    let message = format!("{field}: {why}").chars().take(2048).collect();
+    RefusedImage { image: field.to_owned(), pod_uid: pod_uid.to_owned(), message }
 }
 
 fn is_accepted(context: &Context, image: &str) -> bool {
@@ -114,8 +114,8 @@ pub(super) async fn check_new_image(context: &Context) -> anyhow::Result<()> {
 
 async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result<()> {
     let (layout, pod_uid) = (&context.server.layout, context.config.pod_uid.clone());
-    if let Some(why) = extensions::find_lost_module(&context.server).await? {
-        let refused = context.image_check.refusal.get_or_init(|| refuse_extensions(&pod_uid, &why));
+    if let Some((field, why)) = extensions::find_lost_module(&context.server).await? {
+        let refused = context.image_check.refusal.get_or_init(|| refuse_extensions(&pod_uid, field, &why));
         stop::stop_postgres(context, StopMode::Fast).await?;
         bail!("{}", refused.message);
     }

@@ -84,7 +84,8 @@ fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
     }
     if inputs.observed.cluster.spec.image.is_some() {
         return format!(
-            "write an image of {newest} in spec.image, or remove spec.image to follow the operator's"
+            "write an image of {newest} in spec.image, with the same extensions; if you use none beyond \
+             PostgreSQL's own, you can remove spec.image to follow the operator's"
         );
     }
     if inputs.image.postponed.is_some() {

@@ -465,7 +465,7 @@ fn old_minor_versions_are_reported_with_what_to_do() {
     assert_eq!(old.status, "True");
     assert_eq!(
         old.message,
-        "PostgreSQL 17.12 has fixes that pg-1 (17.9) lacks: write an image of 17.12 in spec.image, or remove spec.image to follow the operator's"
+        "PostgreSQL 17.12 has fixes that pg-1 (17.9) lacks: write an image of 17.12 in spec.image, with the same extensions; if you use none beyond PostgreSQL's own, you can remove spec.image to follow the operator's"
     );
 
     let (unknown, _) = outdated(None, [Some("17.12"), None, Some("17.12")], known());

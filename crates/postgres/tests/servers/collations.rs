@@ -69,7 +69,7 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
 
     one.sql("UPDATE pg_database SET datcollate = 'missing' WHERE datname = 'shop'").await;
     assert_eq!(survey().await.refusing_database().unwrap().0, "shop");
-    assert!(find_unloadable(&one.layout, &["pg_trgm".to_owned()].into()).await.unwrap().is_empty());
+    assert!(find_unloadable(&one.layout).await.unwrap().is_empty());
 });
 
 each_major!(an_order_without_a_version_is_probed, async |lab| {

@@ -67,6 +67,8 @@ each_major!(login_triggers_and_serializable_reach_neither_probes_nor_metrics, as
     let targets = [Target { database: "postgres".to_owned(), is_optional: false }];
     query.run(&two.layout, &targets, drop).await.unwrap();
     assert_eq!(one.count("t").await, 0);
+    let jit: String = one.session().await.value("read jit", "SHOW jit", &[]).await.unwrap();
+    assert_eq!(jit, "off");
 });
 
 each_major!(odd_databases_are_surveyed_and_verified, async |lab| {
@@ -94,7 +96,7 @@ each_major!(odd_databases_are_surveyed_and_verified, async |lab| {
     assert!(survey.unread.is_none(), "{survey:?}");
     let indexes = survey.change_from_catalog().unwrap().indexes;
     assert!(indexes.contains(r#"bytes.public."caf\xe9_pkey""#), "{indexes:?}");
-    assert!(find_unloadable(&one.layout, &["plpgsql".to_owned()].into()).await.unwrap().is_empty());
+    assert!(find_unloadable(&one.layout).await.unwrap().is_empty());
     for database in list_databases(&one.session().await).await.unwrap() {
         Amcheck::open(&one.layout, &database).await.unwrap().run(&[]).await.unwrap();
     }

@@ -10,6 +10,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::server::local_server::LocalServer;
 
+pub(super) const MOUNTED_FIELD: &str = "spec.postgres.extensionImages";
+
 /// What the volume remembers of the last pod that served on it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -25,7 +27,7 @@ fn note_file(server: &LocalServer) -> DurableFile<ModuleNote> {
 
 fn load_note(server: &LocalServer) -> ModuleNote {
     let loaded = note_file(server).load().inspect_err(|error| {
-        tracing::warn!(error = telemetry::report(error), "only the modules that are mounted now are checked");
+        tracing::warn!(error = telemetry::report(error), "every module that is in use must load");
     });
     loaded.ok().flatten().unwrap_or_default()
 }
@@ -39,21 +41,26 @@ pub(super) fn find_missing_files() -> Option<String> {
     ExtensionImages::of_this_pod().0.iter().find_map(|image| Some(image.check_files().err()?.to_string()))
 }
 
-pub(super) async fn find_lost_module(server: &LocalServer) -> anyhow::Result<Option<String>> {
+/// Finds a module that is in use and no longer loads. Returns the field of the spec to blame, and why.
+pub(super) async fn find_lost_module(server: &LocalServer) -> anyhow::Result<Option<(&'static str, String)>> {
     let note = load_note(server);
-    let expected = &(&note.mounted | &mounted_modules(server)?) - &note.unloadable;
-    Ok(find_unloadable(&server.layout, &expected).await?.pop_first().map(|(module, why)| {
-        format!(
-            "an installed extension needs the module {module}, which does not load: {why}; correct the image or its \
-             libraryPaths, or drop the extension first, which destroys its data"
-        )
-    }))
+    let mut unloadable = find_unloadable(&server.layout).await?;
+    unloadable.retain(|module, _| !note.unloadable.contains(module));
+    let Some((module, cause)) = unloadable.pop_first() else { return Ok(None) };
+    let is_mounted = note.mounted.contains(&module) || mounted_modules(server)?.contains(&module);
+    let remedy =
+        if is_mounted { "correct the image or its libraryPaths" } else { "write an image that has it" };
+    let why = format!(
+        "an installed extension needs the module {module}, which does not load: {cause}; {remedy}, or drop \
+         the extension first, which destroys its data"
+    );
+    Ok(Some((if is_mounted { MOUNTED_FIELD } else { "spec.image" }, why)))
 }
 
 /// Call this only while the pod serves.
 pub(super) async fn note_modules(server: &LocalServer) -> anyhow::Result<()> {
     let mounted = mounted_modules(server)?;
-    let unloadable = find_unloadable(&server.layout, &mounted).await?.into_keys().collect();
+    let unloadable = find_unloadable(&server.layout).await?.into_keys().collect();
     let (note, file) = (ModuleNote { mounted, unloadable }, note_file(server));
     if note != load_note(server) {
         durable::run_in_order(move || file.store(&note)).await??;
