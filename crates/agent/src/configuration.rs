@@ -3,6 +3,7 @@
 pub mod agent_config;
 pub(crate) mod cluster_config;
 pub(crate) mod hba_secret;
+pub(crate) mod launched;
 pub(crate) mod memory_limit;
 pub(crate) mod object_changes;
 pub(crate) mod parameters;

@@ -55,12 +55,18 @@ pub(crate) async fn wrong_hba_line_stays_refused(cluster: &TestCluster) -> Resul
     crate::collations::wait_until_open(standby).await?;
     wait_until_proven(standby, "max_connections", "30").await?;
 
-    standby.kill();
-    std::fs::remove_file(standby.layout.state_directory().join("collations.json"))?;
-    change_postgres(cluster, &json!({"hba": ["hostssl all all all scram"]}));
-    standby.start_with(&[(NEW_IMAGE_VARIABLE, "newer".to_owned())]);
-    wait_for_refusal(cluster, standby, "pg_hba.conf").await?;
-    crate::collations::wait_until_open(standby).await
+    let missing_library = json!({"hba": [], "parameters": {"session_preload_libraries": "auto_explian"}});
+    for (mistake, words) in
+        [(json!({"hba": ["hostssl all all all scram"]}), "pg_hba.conf"), (missing_library, "auto_explian")]
+    {
+        standby.kill();
+        std::fs::remove_file(standby.layout.state_directory().join("collations.json"))?;
+        change_postgres(cluster, &mistake);
+        standby.start_with(&[(NEW_IMAGE_VARIABLE, "newer".to_owned())]);
+        wait_for_refusal(cluster, standby, words).await?;
+        crate::collations::wait_until_open(standby).await?;
+    }
+    Ok(())
 }
 
 /// PostgreSQL takes any value for a library's parameter until it has loaded the library.
@@ -93,6 +99,21 @@ pub(crate) async fn wrong_value_of_new_library_is_refused(cluster: &TestCluster)
     wait_for_refusal(cluster, member, TRACK).await?;
     set_parameter(cluster, TRACK, "top");
     wait_until_proven(member, TRACK, "top").await
+}
+
+/// PostgreSQL replaces this value at each start, and then takes the file for changed.
+pub(crate) async fn automatic_value_needs_no_restart(cluster: &TestCluster) -> Result<()> {
+    let member = cluster.member("pg-0");
+    set_parameter(cluster, "transaction_buffers", "0");
+    member.start();
+    for (value, is_pending) in [("0", false), ("64", true), ("0", false)] {
+        let generation = set_parameter(cluster, "transaction_buffers", value);
+        wait_for_status(cluster, member, |status| {
+            status["observedGeneration"] == generation && status["pendingRestart"] == is_pending
+        })
+        .await?;
+    }
+    Ok(())
 }
 
 async fn wait_for_writes(cluster: &TestCluster) -> Result<()> {

@@ -51,6 +51,8 @@ pub(crate) fn main() -> ExitCode {
             on_new_cluster("wrong-hba-line", parameters::wrong_hba_line_stays_refused).with_kind("long"),
             on_new_cluster("wrong-library-value", parameters::wrong_value_of_new_library_is_refused)
                 .with_kind("long"),
+            on_new_cluster("automatic-value", parameters::automatic_value_needs_no_restart)
+                .with_kind("long major=17"),
             on_new_cluster("lost-module", collations::lost_module_is_refused).with_kind("long"),
             on_new_cluster("strangers", strangers::scenario),
             on_new_cluster("authority", authority::scenario),

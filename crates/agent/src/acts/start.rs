@@ -26,6 +26,7 @@ use super::repair::upstream_after_rewind::{self, ensure_same_timeline};
 use super::replication::subscriptions;
 use crate::acts::context::Context;
 use crate::clock;
+use crate::configuration::launched;
 use crate::configuration::parameters::ValidationExtent;
 use crate::server::planted_history::remove_planted_history;
 use crate::server::postmaster::{PostmasterCommand, PostmasterState};
@@ -216,6 +217,7 @@ pub(super) async fn launch_with_parameters(
 ) -> anyhow::Result<()> {
     let layout = context.server.layout.clone();
     postgres::files::durable::run_in_order(move || postgres::server::remove_stale_files(&layout)).await??;
+    Box::pin(launched::note_parameters(&context.server.layout, parameters)).await;
     let command = postgres::server::StartCommand::new(binaries, &context.server.layout)?;
     let text =
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));

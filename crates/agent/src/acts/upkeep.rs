@@ -13,11 +13,13 @@ mod removed_members;
 mod replication_slots;
 mod tasks;
 
+use api::settings::PostgresSettings;
 use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, StopMode, View};
 
 use super::context::Context;
 use crate::acts::replication::{gate, logical_slots, seal};
 use crate::acts::stop;
+use crate::configuration::cluster_config::ClusterConfig;
 use crate::configuration::parameters::LoadedConfiguration;
 use crate::databases::apply::{DatabasesContext, apply_databases};
 use crate::server::server_facts::ReplayState;
@@ -59,6 +61,24 @@ fn is_fed(view: &View) -> bool {
     view.role == Role::Shadow || view.promise.last_record.as_ref().is_some_and(ha::Record::is_standby_site)
 }
 
+fn newest_configuration(
+    context: &Context,
+    known: &ClusterConfig,
+    user_settings: PostgresSettings,
+) -> LoadedConfiguration {
+    LoadedConfiguration {
+        run: context.server.facts.get().run,
+        user_settings,
+        tls_generation: known.tls_generation,
+        hba_secret: known.hba_secret.clone(),
+        timeouts: context.replication_timeouts(),
+        is_fed: context.is_fed(),
+        site_archive_timeout: context.site_archive_timeout(),
+        retention: context.server.retention(),
+        logical_mode: logical_slots::wanted_mode(context),
+    }
+}
+
 fn urgent_upkeep(
     context: &Context,
     view: &View,
@@ -70,6 +90,8 @@ fn urgent_upkeep(
     let known = context.cluster_config.get();
     let wanted = known.settings.as_ref()?;
     let state = context.parameters.get();
+    let needs_reload =
+        || state.given != Some(newest_configuration(context, &known, state.newest(&wanted.postgres)));
     let role_known = match &view.postgres {
         Postgres::Standby(standby) => {
             let is_fed = is_fed(view);
@@ -83,29 +105,21 @@ fn urgent_upkeep(
                 // Any other task would delay the switchover.
                 return (facts.gate == Gate::Open && standby.streaming).then_some(Upkeep::Succession);
             }
-            if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
-                return Some(Upkeep::Readers);
-            }
             // `Configure` also writes `primary_conninfo`, so it waits until the agent knows the standby's
             // upstream, or that there is none. A restarted agent learns the upstream only when the protocol
             // next orders the action `Follow`.
-            is_fed || standby.upstream.is_some() || standby.end.is_some()
+            let knows_upstream = is_fed || standby.upstream.is_some() || standby.end.is_some();
+            if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
+                // The check of a new image fails on wrong parameters, which only `Configure` replaces.
+                let reloads_first = context.image_check.is_pending() && knows_upstream && needs_reload();
+                return Some(if reloads_first { Upkeep::Configure } else { Upkeep::Readers });
+            }
+            knows_upstream
         }
         Postgres::Primary(_) => facts.names != Names::Unknown,
         _ => return None,
     };
-    let newest = LoadedConfiguration {
-        run: facts.run,
-        user_settings: state.newest(&wanted.postgres),
-        tls_generation: known.tls_generation,
-        hba_secret: known.hba_secret.clone(),
-        timeouts: context.replication_timeouts(),
-        is_fed: context.is_fed(),
-        site_archive_timeout: context.site_archive_timeout(),
-        retention: context.server.retention(),
-        logical_mode: logical_slots::wanted_mode(context),
-    };
-    if role_known && state.given != Some(newest) {
+    if role_known && needs_reload() {
         return Some(Upkeep::Configure);
     }
     // Only one member may restart at a time. The operator requests restarts, but its information may be out

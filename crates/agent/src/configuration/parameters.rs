@@ -81,6 +81,12 @@ pub(crate) struct LoadedConfiguration {
 }
 
 impl ParameterState {
+    /// Whether a server has loaded the accepted `pg_hba.conf` lines. A closed gate has none of them.
+    pub(crate) fn are_lines_proven(&self) -> bool {
+        let both = self.accepted.as_ref().zip(self.proved.as_ref());
+        both.is_some_and(|(accepted, proved)| with_lines_of(accepted, proved) == *accepted)
+    }
+
     pub(crate) fn newest(&self, wanted: &PostgresSettings) -> PostgresSettings {
         let refused = self.refused.as_ref().is_some_and(|(refused, _)| refused == wanted);
         self.accepted.clone().filter(|_| refused).unwrap_or_else(|| wanted.clone())
@@ -255,13 +261,41 @@ impl Parameters {
 
     /// Records durably that PostgreSQL runs with the accepted values.
     pub(crate) async fn mark_proven(&self) -> anyhow::Result<()> {
+        self.store_proven(self.get().accepted).await
+    }
+
+    /// Like [`Self::mark_proven`], for the `pg_hba.conf` lines only. They wait for no restart, and going back
+    /// to older ones could admit clients that the user has shut out.
+    pub(crate) async fn mark_lines_proven(&self) -> anyhow::Result<()> {
         let state = self.get();
-        if state.accepted.is_none() || state.accepted == state.proved {
-            return Ok(());
+        let both = state.proved.zip(state.accepted);
+        self.store_proven(both.map(|(proved, accepted)| with_lines_of(&proved, &accepted))).await
+    }
+
+    async fn store_proven(&self, proved: Option<PostgresSettings>) -> anyhow::Result<()> {
+        if proved.is_some() && proved != self.get().proved {
+            write_private(proven_path(&self.kept), serde_json::to_vec(&proved)?).await?;
+            self.update(|state| state.proved = proved);
         }
-        write_private(proven_path(&self.kept), serde_json::to_vec(&state.accepted)?).await?;
-        self.update(|known| known.proved = state.accepted);
         Ok(())
+    }
+
+    /// Uses `substitute` for as long as the spec asks for `refused`.
+    pub(crate) async fn fall_back(
+        &self,
+        substitute: PostgresSettings,
+        refused: &PostgresSettings,
+        refusal: SettingsRefusal,
+    ) -> anyhow::Result<()> {
+        self.accept(&substitute).await?;
+        self.refuse(refused, refusal);
+        self.update(|state| state.accepted = Some(substitute));
+        Ok(())
+    }
+
+    /// Lets an edit be tried again after it was undone, because the cause of its refusal may be gone.
+    pub(crate) fn forget_outdated_refusal(&self, wanted: &PostgresSettings) {
+        self.lock().refused.take_if(|(refused, _)| *refused != *wanted);
     }
 
     /// Restores the last values that PostgreSQL has run with, after it failed to start with newer ones.
@@ -292,10 +326,14 @@ impl Parameters {
     }
 }
 
+/// Returns `settings` with the `pg_hba.conf` lines of `other`.
+pub(crate) fn with_lines_of(settings: &PostgresSettings, other: &PostgresSettings) -> PostgresSettings {
+    PostgresSettings { hba: other.hba.clone(), hba_secret: other.hba_secret.clone(), ..settings.clone() }
+}
+
 /// The part of the settings to blame if PostgreSQL starts with `good`, but not with `bad`.
 fn changed_part(good: &PostgresSettings, bad: &PostgresSettings) -> RefusalCode {
-    let with_good_lines =
-        PostgresSettings { hba: good.hba.clone(), hba_secret: good.hba_secret.clone(), ..bad.clone() };
+    let with_good_lines = with_lines_of(bad, good);
     if with_good_lines == *bad {
         RefusalCode::Parameters
     } else if with_good_lines == *good {
@@ -333,6 +371,18 @@ mod tests {
     fn user_settings(work_mem: &str) -> PostgresSettings {
         let parameters = [("work_mem".to_owned(), work_mem.to_owned())].into();
         PostgresSettings { parameters, ..PostgresSettings::default() }
+    }
+
+    #[test]
+    fn a_refusal_ends_when_its_edit_is_undone() {
+        let directory = tempfile::tempdir().unwrap();
+        let parameters = Parameters::load(directory.path().join("parameters.json"));
+        let edited = user_settings("2MB");
+        parameters.refuse(&edited, (&FileErrors::default()).into());
+        parameters.forget_outdated_refusal(&edited);
+        assert!(parameters.refusal_code(&edited).is_some());
+        parameters.forget_outdated_refusal(&user_settings("1MB"));
+        assert!(parameters.refusal_code(&edited).is_none());
     }
 
     #[tokio::test]

@@ -103,6 +103,9 @@ impl Driver {
         if self.act_slot.running_act().is_some() || view.volume.is_late {
             return;
         }
+        if let Ok(wanted) = self.context.settings() {
+            self.context.parameters.forget_outdated_refusal(&wanted.postgres);
+        }
         let run = self.context.server.facts.get().run;
         let Some(due) = upkeep::next_upkeep(&self.context, view, is_rewind_source, &self.upkeep_times, now)
         else {

@@ -41,6 +41,8 @@ const MEANING: Table = &[
 const NO_TRIGGERS: Table = &[("event_triggers", "off")];
 const NO_LIBRARIES: Table = &[("local_preload_libraries", ""), ("session_preload_libraries", "")];
 const NO_FILE_LIMIT: Table = &[("temp_file_limit", "-1")];
+/// With a setting such as `enable_nestloop = off`, PostgreSQL would compile every health probe.
+const NO_JIT: Table = &[("jit", "off")];
 
 /// Some statements contain password verifiers.
 const NO_LOGGING: Table = &[
@@ -66,7 +68,10 @@ pub struct SessionSettings(BTreeMap<&'static str, String>);
 impl SessionSettings {
     /// For the agent, pgBackRest and the programs of a major upgrade.
     pub fn of_superuser(major: Option<Major>) -> Self {
-        Self::from_tables(&[LIMITS, MEANING, NO_TRIGGERS, NO_LIBRARIES, NO_FILE_LIMIT, NO_LOGGING], major)
+        Self::from_tables(
+            &[LIMITS, MEANING, NO_TRIGGERS, NO_LIBRARIES, NO_FILE_LIMIT, NO_JIT, NO_LOGGING],
+            major,
+        )
     }
 
     /// For sessions that run users' SQL, which may rely on the other settings and on libraries.

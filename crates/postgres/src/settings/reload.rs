@@ -24,19 +24,41 @@ pub enum ReloadError {
 }
 
 /// The errors in the configuration files.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileErrors {
     /// Each entry names the file and the line.
     pub messages: Vec<String>,
     /// Whether some are in `pg_hba.conf` or `pg_ident.conf`.
     pub in_access_rules: bool,
+    /// The parameters of `postgresql.conf` whose lines PostgreSQL skips, while it applies all other lines.
+    /// Each has one of the messages.
+    pub skipped: Vec<String>,
 }
 
-/// Reloads and waits until the postmaster has read all files. Fails if a file has errors.
+/// Reloads and waits until the postmaster has read all files. Fails if a file has errors, except for
+/// [`FileErrors::skipped`]: a user's wrong value must not stop a start or a promotion.
 pub async fn reload(layout: &Layout, session: &Session, timeout: Duration) -> Result<(), ReloadError> {
+    reload_and_judge(layout, session, timeout, |errors| errors.messages.len() > errors.skipped.len()).await
+}
+
+/// Like [`reload`], but fails on every error.
+pub async fn reload_strictly(
+    layout: &Layout,
+    session: &Session,
+    timeout: Duration,
+) -> Result<(), ReloadError> {
+    reload_and_judge(layout, session, timeout, |_| true).await
+}
+
+async fn reload_and_judge(
+    layout: &Layout,
+    session: &Session,
+    timeout: Duration,
+    is_failure: fn(&FileErrors) -> bool,
+) -> Result<(), ReloadError> {
     request_reload(session).await?;
     let (read, problems) = tokio::join!(has_processed_signals(layout, timeout), find_errors(session));
-    if let Some(problems) = problems? {
+    if let Some(problems) = problems?.filter(is_failure) {
         return Err(ReloadError::Problems(problems));
     }
     if read { Ok(()) } else { Err(ReloadError::Timeout { timeout }) }
@@ -51,7 +73,8 @@ pub(crate) async fn request_reload(session: &Session) -> Result<(), SqlError> {
 pub async fn find_errors(session: &Session) -> Result<Option<FileErrors>, SqlError> {
     const WHAT: &str = "find errors in the configuration";
     const SETTINGS: &str = "\
-SELECT name, format('%s line %s: %s: %s', regexp_replace(sourcefile, '.*/', ''), sourceline, name, error)
+SELECT name, format('%s line %s: %s: %s', regexp_replace(sourcefile, '.*/', ''), sourceline, name, error),
+       (sourcefile LIKE '%/postgresql.conf' AND error = 'setting could not be applied') IS TRUE
   FROM pg_file_settings
  WHERE error IS NOT NULL AND error NOT LIKE '%cannot be changed without restarting the server'";
     const ACCESS: &str = "\
@@ -71,15 +94,18 @@ SELECT format('pg_ident.conf line %s: %s', line_number, error) FROM pg_ident_fil
         },
         session.rows(WHAT, ACCESS, &[])
     )?;
-    let (waiting, mut found) = (waiting.unwrap_or_default(), Vec::new());
+    let waiting = waiting.unwrap_or_default();
+    let mut found = FileErrors { in_access_rules: !access.is_empty(), ..FileErrors::default() };
     for row in &settings {
         let name: Option<String> = column(WHAT, row, 0)?;
-        if name.is_none_or(|name| !waiting.contains(&name)) {
-            found.push(column(WHAT, row, 1)?);
+        if name.as_ref().is_none_or(|name| !waiting.contains(name)) {
+            found.messages.push(column(WHAT, row, 1)?);
+            let is_skipped: bool = column(WHAT, row, 2)?;
+            found.skipped.extend(name.filter(|_| is_skipped));
         }
     }
     for row in &access {
-        found.push(column(WHAT, row, 0)?);
+        found.messages.push(column(WHAT, row, 0)?);
     }
-    Ok((!found.is_empty()).then_some(FileErrors { messages: found, in_access_rules: !access.is_empty() }))
+    Ok((!found.messages.is_empty()).then_some(found))
 }

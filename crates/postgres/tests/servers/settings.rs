@@ -49,7 +49,8 @@ each_major!(a_value_that_postgres_rejects_is_found_before_it_reaches_a_server, a
     one.settings.user = user_parameters(&[("work_mem", "lots")], &[]);
     one.settings.write(&one.layout).await.unwrap();
     let session = one.session().await;
-    let error = reload::reload(&one.layout, &session, Duration::from_millis(500)).await.unwrap_err();
+    reload::reload(&one.layout, &session, TIMEOUT).await.unwrap();
+    let error = reload::reload_strictly(&one.layout, &session, Duration::from_millis(500)).await.unwrap_err();
     assert!(format!("{error}").contains("work_mem"), "{error}");
     one.settings.user = user_parameters(&[("max_connections", "lots")], &[]);
     one.settings.write(&one.layout).await.unwrap();

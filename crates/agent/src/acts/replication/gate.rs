@@ -3,12 +3,17 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use ha::Gate;
+use ha::{Gate, StopMode};
+use postgres::Session;
+use postgres::failover::gate::GateError;
+use postgres::settings::reload::{FileErrors, ReloadError};
 use postgres::settings::{GateState, ServerSettings};
 
 use super::subscriptions::set_outgoing_gate;
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
+use crate::acts::stop::stop_postgres;
+use crate::configuration::parameters::with_lines_of;
 use crate::proxies::Transition;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,7 +91,14 @@ pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     // `facts.gate` still says `Closed`, so upkeep tries again. The gate may already be open in the meantime.
     // That is safe, because a promotion closes the gate whatever `facts.gate` says.
     context.server.facts.update(|facts| facts.closed_by_this_agent = false);
-    postgres::failover::gate::open(&context.server.layout, &session, &settings, SQL_TIMEOUT).await?;
+    if let Err(error) = Box::pin(open_or_fall_back(context, &session, &settings)).await {
+        if refused_lines(&error).is_some() {
+            // As a primary it could not open either, so it must not look fit to lead. The next start reads
+            // the spec again.
+            Box::pin(stop_postgres(context, StopMode::Fast)).await?;
+        }
+        return Err(error);
+    }
     context.server.facts.update(|facts| facts.gate = Gate::Open);
     Ok(())
 }
@@ -128,5 +140,47 @@ async fn reload_with_open_gate(
     opening.proxies_wait = None;
     tokio::time::sleep(VERIFY_DELAY).await;
     let session = context.server.session().await?;
-    Ok(postgres::failover::gate::open(&context.server.layout, &session, settings, SQL_TIMEOUT).await?)
+    Box::pin(open_or_fall_back(context, &session, settings)).await
+}
+
+/// Opens the gate, with the proved lines if PostgreSQL refuses the accepted ones. A server that started
+/// behind a closed gate sees the user's lines here for the first time. The gate never opens without any of
+/// them, because they may shut clients out.
+async fn open_or_fall_back(
+    context: &Context,
+    session: &Session,
+    settings: &ServerSettings,
+) -> anyhow::Result<()> {
+    let state = context.parameters.get();
+    if !state.are_lines_proven() {
+        // `Configure` proves them once the gate is open.
+        context.parameters.update(|state| state.given = None);
+    }
+    let Err(error) = load_open_gate(context, session, settings).await else { return Ok(()) };
+    let Some(errors) = refused_lines(&error) else { return Err(error) };
+    let loaded = context.parameters.accepted_or(&context.settings()?.postgres);
+    let substitute = state.proved.map(|proved| with_lines_of(&loaded, &proved));
+    let Some(substitute) = substitute.filter(|it| *it != loaded) else {
+        context.parameters.refuse(&loaded, errors.into());
+        return Err(error);
+    };
+    context.parameters.fall_back(substitute, &loaded, errors.into()).await?;
+    let facts = context.server.facts.get();
+    let settings = context.configuration(facts.upstream.as_ref(), &facts.names, GateState::Open)?;
+    load_open_gate(context, session, &settings).await
+}
+
+async fn load_open_gate(
+    context: &Context,
+    session: &Session,
+    settings: &ServerSettings,
+) -> anyhow::Result<()> {
+    Ok(postgres::failover::gate::open(&context.server.layout, session, settings, SQL_TIMEOUT).await?)
+}
+
+fn refused_lines(error: &anyhow::Error) -> Option<&FileErrors> {
+    match error.downcast_ref::<GateError>()? {
+        GateError::Reload(ReloadError::Problems(errors)) if errors.in_access_rules => Some(errors),
+        _ => None,
+    }
 }

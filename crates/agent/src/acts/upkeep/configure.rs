@@ -8,15 +8,17 @@ use api::settings::PostgresSettings;
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
 use postgres::settings::parameters::pending_restart;
-use postgres::settings::reload::{FileErrors, ReloadError, reload};
+use postgres::settings::reload::{FileErrors, ReloadError, reload_strictly};
 use postgres::settings::session_libraries::find_login_failure;
 use postgres::settings::{GateState, floors};
 
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
 use crate::configuration::cluster_config::ClusterConfig;
-use crate::configuration::hba_secret;
-use crate::configuration::parameters::{LoadedConfiguration, ValidationExtent, parse_user_parameters};
+use crate::configuration::parameters::{
+    LoadedConfiguration, ValidationExtent, parse_user_parameters, with_lines_of,
+};
+use crate::configuration::{hba_secret, launched};
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -32,36 +34,30 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let timeouts = context.replication_timeouts();
     let is_fed = context.is_fed();
     let site_archive_timeout = context.site_archive_timeout();
-    let accepted = context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
+    context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
     let logical_mode = logical_slots::adopt_wanted_mode(context);
-    match apply_configuration(context, &session).await {
-        Err(error) if accepted => {
-            let Some(ReloadError::Problems(problems)) = error.downcast_ref() else { return Err(error) };
-            context.parameters.refuse(&wanted, problems.into());
-            context.parameters.update(|state| state.accepted.clone_from(&before));
-            if let Some(before) = &before {
-                context.parameters.accept(before).await?;
-                context.parameters.refuse(&wanted, problems.into());
-            }
-            apply_configuration(context, &session).await?;
-        }
-        other => other?,
-    }
+    Box::pin(apply_or_fall_back(context, &session, &wanted, before.clone())).await?;
     Box::pin(keep_logins_working(context, &session, &wanted, before)).await?;
     // `catching_up` marks a rewound copy until it is consistent. A server that accepts connections is
     // consistent, so the mark can be removed.
     context.promise.update(|promise| promise.catching_up = None).await?;
     // `pending_restart` needs a session that was opened after the reload.
     let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
-    let pending = pending_restart(&session).await?;
+    let mut pending = pending_restart(&session).await?;
+    launched::retain_changed(&context.server.layout, &mut pending).await;
     let version: String = session.value("read the version", "SHOW server_version", &[]).await?;
     let version = version.split_whitespace().next().map(str::to_owned);
     // A floor hides a lower value, with which PostgreSQL may not start after a promotion.
     let is_overridden = !context.server.facts.get().floors.is_empty();
+    let is_open = context.server.facts.get().gate_state() == GateState::Open;
+    if is_open {
+        context.parameters.mark_lines_proven().await?;
+    }
+    let state = context.parameters.get();
     if !pending.is_empty() {
         tracing::info!(?pending, "parameters wait for a restart");
-    } else if !is_overridden || context.parameters.get().proved.is_none() {
+    } else if (is_open || state.are_lines_proven()) && (!is_overridden || state.proved.is_none()) {
         context.parameters.mark_proven().await?;
     }
     let run = context.server.facts.get().run;
@@ -89,6 +85,49 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     Ok(())
 }
 
+/// Loads the accepted values. If they have errors, refuses `wanted` and loads the first substitute without any.
+async fn apply_or_fall_back(
+    context: &Context,
+    session: &Session,
+    wanted: &PostgresSettings,
+    before: Option<PostgresSettings>,
+) -> anyhow::Result<()> {
+    let Err(error) = apply_configuration(context, session).await else { return Ok(()) };
+    let Some(ReloadError::Problems(errors)) = error.downcast_ref() else { return Err(error) };
+    let loaded = context.parameters.accepted_or(wanted);
+    context.parameters.refuse(wanted, errors.into());
+    // A start accepts values without trying them, so `before` can have the same mistake.
+    let repaired = repairs(&loaded, context.parameters.get().proved.as_ref(), errors);
+    for substitute in before.into_iter().chain(repaired) {
+        if substitute == loaded {
+            continue;
+        }
+        context.parameters.fall_back(substitute, wanted, errors.into()).await?;
+        match apply_configuration(context, session).await {
+            Err(next) if matches!(next.downcast_ref(), Some(ReloadError::Problems(_))) => {}
+            other => return other,
+        }
+    }
+    Err(error)
+}
+
+/// Returns `loaded` with the proved values in place of the wrong ones, and then with PostgreSQL's defaults.
+/// The rest stays, because the proved libraries and buffers may not suit this pod.
+fn repairs(
+    loaded: &PostgresSettings,
+    proved: Option<&PostgresSettings>,
+    errors: &FileErrors,
+) -> [PostgresSettings; 2] {
+    let is_skipped = |name: &str| errors.skipped.iter().any(|it| it.eq_ignore_ascii_case(name));
+    let mut with_defaults =
+        with_lines_of(loaded, proved.filter(|_| errors.in_access_rules).unwrap_or(loaded));
+    with_defaults.parameters.retain(|name, _| !is_skipped(name));
+    let mut with_proved = with_defaults.clone();
+    let proved_values = proved.into_iter().flat_map(|it| it.parameters.clone());
+    with_proved.parameters.extend(proved_values.filter(|(name, _)| is_skipped(name)));
+    [with_proved, with_defaults]
+}
+
 /// Goes back to earlier parameters if clients cannot log in with the loaded ones. Fails if none are better.
 async fn keep_logins_working(
     context: &Context,
@@ -101,10 +140,8 @@ async fn keep_logins_working(
     // A start accepts parameters without trying them, so `before` can have the same mistake.
     for earlier in [before, context.parameters.get().proved].into_iter().flatten() {
         if try_login(context, &earlier).await?.is_none() {
-            let errors = FileErrors { messages: vec![why], in_access_rules: false };
-            context.parameters.accept(&earlier).await?;
-            context.parameters.refuse(&loaded, (&errors).into());
-            context.parameters.update(|state| state.accepted = Some(earlier));
+            let errors = FileErrors { messages: vec![why], ..FileErrors::default() };
+            context.parameters.fall_back(earlier, &loaded, (&errors).into()).await?;
             return apply_configuration(context, session).await;
         }
     }
@@ -138,6 +175,6 @@ async fn apply_configuration(context: &Context, session: &Session) -> anyhow::Re
     let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
     settings.write(&context.server.layout).await?;
     // Reload even if no configuration file has changed, because the certificates may have changed.
-    reload(&context.server.layout, session, SQL_TIMEOUT).await?;
+    reload_strictly(&context.server.layout, session, SQL_TIMEOUT).await?;
     Ok(())
 }
