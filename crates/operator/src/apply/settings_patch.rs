@@ -13,10 +13,17 @@ use crate::{dereference::ObservedCluster, ownership::is_owned_by, site, writes::
 /// Takes a switchover or a forced promotion back. Otherwise the members would keep a request whose annotation
 /// the user has removed. No major upgrade may begin either.
 ///
-/// Only the promotion of a site is passed on, because a mistake elsewhere must not prolong an outage.
+/// Only `paused` and the promotion of a site are passed on, because a mistake elsewhere must not keep a user
+/// from handling an outage.
 pub(super) async fn update_requests(calls: &Calls, observed: &ObservedCluster) -> Result<(), ApplyError> {
     let action = "update the requests in the members' settings";
     edit(calls, &observed.cluster, action, |settings| {
+        if settings.paused && !observed.cluster.spec.paused {
+            // These were ordered before the pause, and their reasons may be gone.
+            settings.restart.clear();
+            settings.handover_away.clear();
+        }
+        settings.paused = observed.cluster.spec.paused;
         settings.switchover = None;
         settings.promote = None;
         settings.site_order = site::requests::order(observed, None);

@@ -8,9 +8,10 @@ use std::time::{Duration, Instant};
 use api::names;
 use serde_json::json;
 
+use crate::corrections::member_settings;
 use crate::fixtures::{minimal_spec, settled_cluster};
 use crate::operator_process::TestOperator;
-use crate::world;
+use crate::{wait, world};
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
@@ -49,4 +50,18 @@ async fn a_paused_cluster_is_left_alone() {
     world.wait_until_healthy("pg").await;
     world.wait_for_object(&world::SERVICE, &names::read_service("pg")).await;
     assert_eq!(world.get(&world::STATEFUL_SET, "pg").await.unwrap()["spec"]["replicas"], 4);
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_pause_reaches_the_members_beside_a_refused_spec() {
+    let (world, _operator, _agents) = settled_cluster("paused-refused", minimal_spec(), 500).await;
+    world.edit("pg", json!({"postgres": {"hba": ["hostssl all all scram-sha-256"]}})).await;
+    for paused in [true, false] {
+        world.edit("pg", json!({"paused": paused})).await;
+        wait::until("the pause in the settings", async || {
+            member_settings(&world).await.filter(|it| it.paused == paused).map(drop).ok_or("unchanged")
+        })
+        .await;
+    }
 }

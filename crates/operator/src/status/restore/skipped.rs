@@ -30,7 +30,7 @@ pub(in crate::status) fn restore_skipped(observed: &ObservedCluster) -> Option<W
             type_,
             true,
             reasons::CHANGED_LATER,
-            "spec.bootstrap.restore was added or changed when the cluster already had data, which stays as it is; it applies when the cluster is next created without volumes; to replace the data now, follow docs/go-back-in-time.md",
+            "spec.bootstrap.restore was added or changed, and that reached the members when the cluster already had data, which stays as it is; it applies when the cluster is next created without volumes; to replace the data now, follow docs/go-back-in-time.md",
         ),
         Provenance::ThisRestore => WantedCondition::new(
             type_,
