@@ -151,6 +151,7 @@ fn build_members(
     // A member without a copy of the remaining slots must get one too.
     members.settings.logical_replication |= logical_slots::name_remaining(&observed.cluster).is_some();
     pod::extension_images::hold_back(observed, &mut members.settings);
+    pools::good_settings::hold_back(observed, cluster, templates, &mut members);
     async_mode::hold_back(observed, &mut members);
     major_upgrade::decide(observed, cluster, &mut members);
     members

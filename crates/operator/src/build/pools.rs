@@ -29,6 +29,8 @@ use crate::{
     validate::{cluster::ValidatedCluster, pool::ValidatedPool},
 };
 
+pub(super) mod good_settings;
+
 #[derive(Clone, Debug)]
 pub struct DesiredPool {
     pub stateful_set: StatefulSet,

@@ -30,7 +30,11 @@ use super::{
     services::service_port,
     stateful_set::claim_spec,
 };
-use crate::{dereference::ObservedCluster, digest::short_digest, validate::cluster::ValidatedCluster};
+use crate::{
+    dereference::ObservedCluster,
+    digest::short_digest,
+    validate::{choices::agent_image_of, cluster::ValidatedCluster},
+};
 
 const CLAIM_TEMPLATE: &str = "backups";
 /// The server and its clients present the same certificate, which has this common name.
@@ -85,7 +89,7 @@ pub fn build(
         // With the default policy `OrderedReady`, a pod that cannot start would not be replaced after a fix.
         pod_management_policy: Some("Parallel".to_owned()),
         selector: LabelSelector { match_labels: Some(selector.clone()), ..LabelSelector::default() },
-        template: PodTemplateSpec { metadata: Some(of_pod), spec: Some(server_pod(cluster)) },
+        template: PodTemplateSpec { metadata: Some(of_pod), spec: Some(server_pod(cluster, observed)) },
         volume_claim_templates: Some(vec![claim_template(size, storage_class.clone())]),
         ..StatefulSetSpec::default()
     };
@@ -147,14 +151,18 @@ fn is_backup_running(cluster: &PostgresCluster) -> bool {
     report.is_some_and(|report| report.repositories.iter().any(|it| it.running.is_some()))
 }
 
-fn server_pod(cluster: &ValidatedCluster) -> PodSpec {
+fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec {
     let resources = ResourceRequirements {
         requests: Some(pod::quantities(&[("cpu", "50m"), ("memory", "64Mi")])),
         limits: Some(pod::quantities(&[("cpu", "1"), ("memory", "256Mi")])),
         claims: None,
     };
-    let install =
-        Container { resources: Some(resources), ..pod::install_container(cluster, &cluster.default_pool()) };
+    // The primary is replaced last, and needs the same pgBackRest. So a new image comes only after all members
+    // were ready with it, and never if it is rolled back.
+    let proved = observed.objects.last_good_pod().as_ref().and_then(agent_image_of);
+    let of_members = pod::install_container(cluster, &cluster.default_pool());
+    let image = proved.or_else(|| of_members.image.clone());
+    let install = Container { image, resources: Some(resources), ..of_members };
     let server = Container {
         name: "pgbackrest".to_owned(),
         command: Some(vec![

@@ -78,6 +78,8 @@ pub struct ClusterFacts {
     pub missing_requirements: BTreeSet<PodRequirement>,
     /// Why the dry run of a pool's next pod has failed. [`crate::apply::dry_run`] fills this in, and plans again.
     pub refused_successors: BTreeMap<PoolId, String>,
+    /// A member that cannot read its values from `spec.postgres.hbaSecret`.
+    pub without_hba_secret: Option<String>,
     pub tokens: RefusedTokens,
     /// Whether the record is in asynchronous mode.
     pub is_async: bool,
@@ -229,6 +231,7 @@ impl ClusterFacts {
                 + cluster.spec.update.accept_collation_change_of.as_deref().unwrap_or_default(),
             missing_requirements: observed.references.missing.clone(),
             refused_successors: BTreeMap::new(),
+            without_hba_secret: super::references::find_member_without_hba_secret(cluster),
             tokens: RefusedTokens::find(observed, now),
             is_async: record.is_some_and(ha::Record::has_lease),
             is_promoting_site: record.is_some_and(|it| crate::site::requests::is_promoting(cluster, it)),

@@ -167,6 +167,15 @@ async fn read_outline(
     })
 }
 
+/// The operator does not read that Secret, so it goes by the members' reports.
+pub(super) fn find_member_without_hba_secret(cluster: &api::PostgresCluster) -> Option<String> {
+    cluster.spec.postgres.hba_secret.as_ref()?;
+    cluster.status.as_ref()?.members.iter().find_map(|member| {
+        let (code, _) = super::older_messages::refusal(member)?;
+        (code == api::RefusalCode::HbaSecret).then(|| member.name.clone())
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

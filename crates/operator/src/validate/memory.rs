@@ -11,6 +11,7 @@
 use std::collections::BTreeMap;
 
 use api::{PostgresClusterSpec, Resources, Size};
+use k8s_openapi::api::core::v1::Container;
 
 const MIB: u64 = 1 << 20;
 /// The memory that the agent, the supervisor and PostgreSQL use together, with minimal parameters.
@@ -87,14 +88,30 @@ pub fn find_refusal(
     }
     let written = limits.get("memory")?.to_string();
     let limit: Size = written.parse().ok()?;
-    let parts = parts(parameters);
-    let (needed, how) = sum(parts.get(..SURELY_USED).unwrap_or_default());
+    let (needed, how) = surely_used(parameters);
     (needed > limit.as_bytes()).then(|| {
         format!(
             "resources.limits.memory: {written} is less than PostgreSQL surely takes with these parameters ({how}); write more than {}, or lower {written_in}",
             mebibytes(needed)
         )
     })
+}
+
+fn surely_used(parameters: &BTreeMap<String, String>) -> (u64, String) {
+    sum(parts(parameters).get(..SURELY_USED).unwrap_or_default())
+}
+
+/// Whether this parameter counts against the limit.
+pub(crate) fn is_buffer_size(name: &str) -> bool {
+    ["shared_buffers", "wal_buffers"].iter().any(|it| it.eq_ignore_ascii_case(name))
+}
+
+/// Whether PostgreSQL surely takes more memory than this container may use.
+pub(crate) fn exceeds_limit(parameters: &BTreeMap<String, String>, container: &Container) -> bool {
+    let limits = container.resources.as_ref().and_then(|it| it.limits.as_ref());
+    let limits = limits.filter(|it| !it.keys().any(|name| name.starts_with("hugepages-")));
+    let limit = limits.and_then(|it| it.get("memory")?.0.parse::<Size>().ok());
+    limit.is_some_and(|limit| surely_used(parameters).0 > limit.as_bytes())
 }
 
 fn template_limits(spec: &PostgresClusterSpec) -> bool {

@@ -43,11 +43,18 @@ fn find_objection(facts: &ClusterFacts, targets: &Targets, step: &Disruption) ->
     Some(Disruption::AwaitSuccessor(HeldMember { pod, why }))
 }
 
-/// Says why a new pod of this pool could not start, if that is known.
+/// Says why a new pod of this pool could not start or admit its clients, if that is known.
 pub(super) fn successor_obstacle(facts: &ClusterFacts, targets: &Targets, pool: &PoolId) -> Option<String> {
     let missing = targets.0.get(pool)?.requirements.intersection(&facts.missing_requirements).next();
     let missing = missing.map(|what| {
         format!("a new pod could not start, because {what} is missing; create it, or make it optional or remove it in spec.podTemplate")
     });
-    missing.or_else(|| facts.refused_successors.get(pool).cloned())
+    // Only the running pods still have the Secret's values.
+    let locked_out = facts.without_hba_secret.as_ref().map(|member| {
+        format!(
+            "a new pod would reject the logins that need spec.postgres.hbaSecret, which {member} cannot \
+             use; correct the Secret or spec.postgres.hba"
+        )
+    });
+    missing.or_else(|| facts.refused_successors.get(pool).cloned()).or(locked_out)
 }

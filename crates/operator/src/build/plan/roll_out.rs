@@ -67,13 +67,14 @@ fn is_stuck_without_rollback(facts: &ClusterFacts, pod: &str, member: &MemberFac
 }
 
 /// A template that a user has undone or corrected is never rolled back, so its pods need a limit of their own.
+/// A pod of the last good template has no time limit, but if it keeps failing, the change may be its cure.
 fn is_stuck_with_abandoned_template(facts: &ClusterFacts, pod: &str, member: &MemberFacts) -> bool {
     let good = facts.pool_of(pod).map_or(&facts.good_hash, |pool| &pool.good_hash);
-    good.as_ref().zip(member.made_from.as_ref()).is_some_and(|(good, own)| good != own)
+    let Some((good, own)) = good.as_ref().zip(member.made_from.as_ref()) else { return false };
+    (member.keeps_failing || (good != own && member.unready_for > ROLL_OUT_TIMEOUT))
         // The pods of a committed upgrade have the new version by a patch, whatever their template says.
         && !facts.upgrade.as_ref().is_some_and(|upgrade| upgrade.stage.is_committed())
         && !member.recovering
-        && (member.keeps_failing || member.unready_for > ROLL_OUT_TIMEOUT)
 }
 
 /// Decides the next step towards the templates in `targets`.

@@ -154,3 +154,21 @@ fn no_pod_is_replaced_while_its_successor_would_lack_the_hba_secret() {
     model.settle();
     assert_eq!(model.deleted.len(), 3);
 }
+
+#[test]
+fn the_libraries_in_force_are_read_for_a_cluster_with_extension_images() {
+    let mut model = Model::with_pools(&json!([]));
+    let images = json!([{"name": "cron", "major": 18, "image": "registry.test/cron:18"}]);
+    model.edit(&json!({"postgres": {"extensionImages": images}}));
+    assert!(model.observe().objects.member_settings().is_some());
+}
+
+#[test]
+fn the_pod_of_a_backup_volume_keeps_the_proved_agent_image() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"backup": {"repositories": [{"name": "local", "volume": {"size": "1Gi"}}]}}));
+    let mut cluster = model.decide().cluster;
+    let proved = std::mem::replace(&mut cluster.choices.agent_image, "registry.test/untried".to_owned());
+    let repository = operator::build::repository::build(&cluster, &model.observe()).unwrap().unwrap();
+    assert_eq!(repository.stateful_set.spec.template.spec.unwrap().containers[0].image, Some(proved));
+}
