@@ -112,7 +112,6 @@ pub(super) fn private_options(major: Major) -> String {
 impl<P: NewPrograms> Converter<'_, P> {
     pub(super) fn program(&self, name: &str) -> Invocation {
         let settings = SessionSettings::of_superuser(Some(self.old.major()))
-            .with("jit", "off")
             // The dumps contain passwords.
             .with("track_activities", "off")
             // A security label can be restored only while its provider is loaded.
