@@ -106,8 +106,15 @@ pub(crate) async fn automatic_value_needs_no_restart(cluster: &TestCluster) -> R
     let member = cluster.member("pg-0");
     set_parameter(cluster, "transaction_buffers", "0");
     member.start();
-    for (value, is_pending) in [("0", false), ("64", true), ("0", false)] {
-        let generation = set_parameter(cluster, "transaction_buffers", value);
+    for (parameters, is_pending) in [
+        (json!({}), false),
+        (json!({"transaction_buffers": "64"}), true),
+        (json!({"transaction_buffers": "0"}), false),
+        // PostgreSQL keeps the flag of a parameter that is added and removed again.
+        (json!({"max_files_per_process": "500"}), true),
+        (json!({"max_files_per_process": null}), false),
+    ] {
+        let generation = change_postgres(cluster, &json!({"parameters": parameters}));
         wait_for_status(cluster, member, |status| {
             status["observedGeneration"] == generation && status["pendingRestart"] == is_pending
         })

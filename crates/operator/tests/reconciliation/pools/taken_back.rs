@@ -172,3 +172,50 @@ fn the_pod_of_a_backup_volume_keeps_the_proved_agent_image() {
     let repository = operator::build::repository::build(&cluster, &model.observe()).unwrap().unwrap();
     assert_eq!(repository.stateful_set.spec.template.spec.unwrap().containers[0].image, Some(proved));
 }
+
+#[test]
+fn a_rollback_keeps_the_image_with_which_the_primary_has_served() {
+    const IMAGE: &str = "registry.test/vector:17";
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"image": IMAGE, "resources": {"requests": {"cpu": "7"}}}));
+    for _ in 0..20 {
+        if model.deleted.len() < 3 {
+            model.step();
+        }
+    }
+    model.break_pod("pg-0", crashing());
+    model.step();
+    model.broken.clear();
+    assert!(model.settle().halted.is_some());
+    for pod in &model.objects.pods {
+        let container = json!(pod)["spec"]["containers"][0].clone();
+        assert_eq!(container["image"], IMAGE);
+        assert_ne!(container["resources"]["requests"]["cpu"], "7");
+    }
+}
+
+#[test]
+fn an_agent_image_that_is_gone_makes_way_for_the_operators() {
+    let mut newer = crate::common::defaults();
+    let pinned = std::mem::replace(&mut newer.agent_image, "registry.test/matriarch:2".to_owned());
+    for (message, is_kept) in [("manifest unknown", false), ("i/o timeout", true), ("no such host", true)] {
+        let mut model = Model::with_pools(&json!([]));
+        let install = json!({"name": api::names::INSTALL_CONTAINER, "image": pinned, "imageID": "", "ready": false,
+            "restartCount": 0, "state": {"waiting": {"reason": "ErrImagePull", "message": message}}});
+        model.break_pod("pg-2", json!({"phase": "Pending", "initContainerStatuses": [install]}));
+        let cluster = operator::validate::validate(&model.observe(), &newer).cluster.unwrap();
+        assert_eq!(cluster.choices.agent_image == pinned, is_kept, "{message}");
+    }
+}
+
+#[test]
+fn the_pod_of_a_backup_volume_moves_only_after_the_members() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"backup": {"repositories": [{"name": "local", "volume": {"size": "1Gi"}}]},
+        "scheduling": {"nodeSelector": {"disk": "fast"}}}));
+    for has_moved in [false, true] {
+        let repository = model.decide().objects.unwrap().repository.unwrap();
+        assert_eq!(json!(repository.stateful_set).to_string().contains("fast"), has_moved);
+        model.settle();
+    }
+}
