@@ -59,9 +59,8 @@ pub(crate) async fn wrong_hba_line_stays_refused(cluster: &TestCluster) -> Resul
     for (mistake, words) in
         [(json!({"hba": ["hostssl all all all scram"]}), "pg_hba.conf"), (missing_library, "auto_explian")]
     {
-        standby.kill();
+        change_and_kill(cluster, standby, &mistake).await?;
         std::fs::remove_file(standby.layout.state_directory().join("collations.json"))?;
-        change_postgres(cluster, &mistake);
         standby.start_with(&[(NEW_IMAGE_VARIABLE, "newer".to_owned())]);
         wait_for_refusal(cluster, standby, words).await?;
         crate::collations::wait_until_open(standby).await?;
@@ -75,12 +74,9 @@ pub(crate) async fn wrong_value_of_new_library_is_refused(cluster: &TestCluster)
     let member = cluster.member("pg-0");
     member.start();
     wait_until_proven(member, "max_connections", "30").await?;
-    member.kill();
     let libraries = ["pg_stat_statements"];
-    change_postgres(
-        cluster,
-        &json!({"sharedPreloadLibraries": libraries, "parameters": {TRACK: "everything"}}),
-    );
+    let edit = json!({"sharedPreloadLibraries": libraries, "parameters": {TRACK: "everything"}});
+    change_and_kill(cluster, member, &edit).await?;
     member.start();
     wait_for_writes(cluster).await?;
     wait_for_refusal(cluster, member, TRACK).await?;
@@ -88,12 +84,12 @@ pub(crate) async fn wrong_value_of_new_library_is_refused(cluster: &TestCluster)
     wait_until_proven(member, TRACK, "all").await?;
 
     // Without the library a wrong value is even proven, so no earlier values are better.
-    member.kill();
-    change_postgres(cluster, &json!({"sharedPreloadLibraries": [], "parameters": {TRACK: "most"}}));
+    change_and_kill(cluster, member, &json!({"sharedPreloadLibraries": []})).await?;
     member.start();
+    wait_for_writes(cluster).await?;
+    set_parameter(cluster, TRACK, "most");
     wait_until_proven(member, TRACK, "most").await?;
-    member.kill();
-    change_postgres(cluster, &json!({"sharedPreloadLibraries": libraries}));
+    change_and_kill(cluster, member, &json!({"sharedPreloadLibraries": libraries})).await?;
     member.start();
     wait_for_writes(cluster).await?;
     wait_for_refusal(cluster, member, TRACK).await?;
@@ -120,6 +116,16 @@ pub(crate) async fn automatic_value_needs_no_restart(cluster: &TestCluster) -> R
         })
         .await?;
     }
+    Ok(())
+}
+
+/// A member starts with the settings that it has kept, so it must see the change first.
+async fn change_and_kill(cluster: &TestCluster, member: &LocalMember, patch: &Value) -> Result<()> {
+    let generation = change_postgres(cluster, patch);
+    wait_for_status(cluster, member, |status| status["observedGeneration"] == generation).await?;
+    member.kill();
+    // Another generation tells the next pod's reports from this one's.
+    change_postgres(cluster, &json!({}));
     Ok(())
 }
 
