@@ -329,6 +329,8 @@ pub mod reasons {
     pub const END_UNCONFIRMED: &str = "EndUnconfirmed";
     /// The restored data ends after `DROP DATABASE` has begun, and before it has committed.
     pub const DATABASE_UNUSABLE: &str = "DatabaseUnusable";
+    /// The restored data uses an extension whose module did not load.
+    pub const MODULES_MISSING: &str = "ModulesMissing";
     /// The data was restored into an image in which a collation has another version.
     pub const COLLATIONS_DIFFER: &str = "CollationsDiffer";
     /// The restore into a temporary cluster and all checks succeeded.

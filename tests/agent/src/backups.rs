@@ -24,7 +24,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 27] = [
+const TESTS: [(&str, Test); 28] = [
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
@@ -45,6 +45,7 @@ const TESTS: [(&str, Test); 27] = [
     ("chain-newest-rows", |it| Box::pin(chain::newest_rows_return(it))),
     ("chain-logical-slot", |it| Box::pin(chain::logical_slot_is_blocked(it))),
     ("chain-before-import", |it| Box::pin(chain::backups_come_before_an_import(it))),
+    ("chain-missing-module", |it| Box::pin(chain::missing_module_is_reported(it))),
     ("chain-doubts", |it| Box::pin(chain::doubts_are_not_none(it))),
     ("past-restore-before-failover", |it| Box::pin(past::restore_before_a_failover_is_backed_up(it))),
     ("past-discarded-wal", |it| Box::pin(past::discarded_wal_is_a_gap(it))),
@@ -54,7 +55,7 @@ const TESTS: [(&str, Test); 27] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 13] = [
+const LONG: [&str; 14] = [
     "full-backup-is-lost",
     "secret-without-api-server",
     "secret-deleted-before-stop",
@@ -67,6 +68,7 @@ const LONG: [&str; 13] = [
     "chain-logical-slot",
     "window-after-failover",
     "chain-doubts",
+    "chain-missing-module",
     "store-without-tls",
 ];
 

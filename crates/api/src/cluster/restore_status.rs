@@ -54,9 +54,15 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub collation_change: Option<String>,
+    /// The modules that functions in the restored data need, and that did not load in the image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 1024))]
+    pub missing_modules: Option<String>,
 }
 
 impl Restored {
+    /// The length of `missing_modules` that the schema allows.
+    pub const MAX_MISSING_MODULES_CHARS: usize = 1024;
     /// The length of `unusable_databases` that the schema allows.
     pub const MAX_UNUSABLE_DATABASES: usize = 10;
     /// The length of `abandoned_timelines` that the schema allows.

@@ -13,8 +13,6 @@ pub(super) mod skipped;
 /// Returns `None` if the member that restored the cluster did not say why the restore ended.
 pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     let Restored {
-        lsn,
-        last_commit,
         end,
         seconds_before_target,
         unusable_databases,
@@ -25,24 +23,7 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         unconfirmed_by,
         ..
     } = restored;
-    let ends = match last_commit {
-        Some(time) => format!("the data ends at {lsn}, and its last commit was at {}", time.0),
-        None => format!("the data ends at {lsn}, without a commit after the backup"),
-    };
-    let unusable = (!unusable_databases.is_empty()).then(|| {
-        format!(
-            "DROP DATABASE had begun by then, so these databases accept no connections: {}; drop them \
-             again, or restore to an earlier time to get them back",
-            unusable_databases.join(", ")
-        )
-    });
-    let ends = unusable.as_ref().map_or_else(|| ends.clone(), |unusable| format!("{ends}; {unusable}"));
-    let ends = match collation_change {
-        Some(change) => {
-            format!("{ends}; {change}; follow docs/reference/collations.md, unless you have done so since")
-        }
-        None => ends,
-    };
+    let ends = describe_data(restored);
     let abandoned = describe_abandoned_wal(restored);
     let ends = abandoned.as_ref().map_or_else(|| ends.clone(), |abandoned| format!("{ends}; {abandoned}"));
     if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
@@ -86,13 +67,43 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     let message = format!("{outcome}; {ends}");
     Some(if abandoned.is_some() {
         WantedCondition::unknown(types::RESTORED, reasons::WAL_ABANDONED, ends)
-    } else if unusable.is_some() {
+    } else if restored.missing_modules.is_some() {
+        WantedCondition::unknown(types::RESTORED, reasons::MODULES_MISSING, message)
+    } else if !unusable_databases.is_empty() {
         WantedCondition::unknown(types::RESTORED, reasons::DATABASE_UNUSABLE, message)
     } else if collation_change.is_some() {
         WantedCondition::unknown(types::RESTORED, reasons::COLLATIONS_DIFFER, message)
     } else {
         WantedCondition::new(types::RESTORED, true, reason, message)
     })
+}
+
+/// Says where the data ends, and which parts of it cannot be used.
+fn describe_data(restored: &Restored) -> String {
+    let Restored { lsn, last_commit, unusable_databases, collation_change, missing_modules, .. } = restored;
+    let ends = match last_commit {
+        Some(time) => format!("the data ends at {lsn}, and its last commit was at {}", time.0),
+        None => format!("the data ends at {lsn}, without a commit after the backup"),
+    };
+    let unusable = (!unusable_databases.is_empty()).then(|| {
+        format!(
+            "DROP DATABASE had begun by then, so these databases accept no connections: {}; drop them \
+             again, or restore to an earlier time to get them back",
+            unusable_databases.join(", ")
+        )
+    });
+    let ends = unusable.as_ref().map_or_else(|| ends.clone(), |unusable| format!("{ends}; {unusable}"));
+    let ends = match collation_change {
+        Some(change) => {
+            format!("{ends}; {change}; follow docs/reference/collations.md, unless you have done so since")
+        }
+        None => ends,
+    };
+    let Some(modules) = missing_modules else { return ends };
+    format!(
+        "{ends}; statements fail if they need these modules of extensions, which did not load: {modules}; \
+         write the original's spec.image and spec.postgres.extensionImages, unless you have done so since"
+    )
 }
 
 fn describe_abandoned_wal(restored: &Restored) -> Option<String> {

@@ -109,6 +109,7 @@ fn abandoned_wal_and_a_silent_original_leave_a_restore_in_doubt() {
             "target.timeline set to 1 or 2",
         ),
         (json!({"lsn": "0/1", "end": "EndOfArchive", "laterTimeline": 3}), "WalAbandoned", "timeline 3"),
+        (json!({"lsn": "0/1", "end": "Target", "missingModules": "vector"}), "ModulesMissing", "vector"),
         (
             json!({"lsn": "0/1", "end": "EndOfArchive", "unconfirmedBy": "old"}),
             "EndUnconfirmed",

@@ -4,11 +4,14 @@ use std::fs;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow, ensure};
+use postgres::Session;
 use serde_json::{Value, json};
 
 use super::fixture::{BackedUpCluster, PREFIX};
 use super::store::ACCESS_KEY;
-use crate::objects::{CLUSTER, CLUSTER_UID, READ_SLICE, WRITE_SLICE, put_config_map, put_secret};
+use crate::objects::{
+    CLUSTER, CLUSTER_UID, LONG_TIMEOUT, READ_SLICE, WRITE_SLICE, put_config_map, put_secret,
+};
 use crate::test_cluster::until;
 
 const OBJECTS: [(&str, &str); 3] =
@@ -222,4 +225,27 @@ pub(super) async fn doubts_are_not_none(cluster: &BackedUpCluster) -> anyhow::Re
 fn find_manifest(directory: &std::path::Path) -> anyhow::Result<PathBuf> {
     let entries = fs::read_dir(directory.join("backup/postgres"))?.flatten();
     entries.map(|it| it.path().join("backup.manifest")).find(|it| it.exists()).context("there is no backup")
+}
+
+/// A copy of a module stands in for an extension that only the original's image has.
+pub(super) async fn missing_module_is_reported(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    let it = Recreated::prepare(cluster).await?;
+    it.live("0").await?;
+    let layout = &cluster.member("pg-0").layout;
+    let modules = cluster.query("pg-0", "SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'").await?;
+    let module = layout.state_directory().join("own_module");
+    fs::copy(format!("{modules}/pg_trgm.so"), module.with_extension("so"))?;
+    let sql = format!(
+        "CREATE EXTENSION citext SCHEMA public;
+         CREATE FUNCTION public.show_trgm(text) RETURNS text[] LANGUAGE c AS '{}'",
+        module.display()
+    );
+    Session::open_database(layout, "app", LONG_TIMEOUT).await?.batch("use two modules", &sql).await?;
+    cluster.archive_all("pg-0").await?;
+    it.lose("second")?;
+    cluster.change_settings(&json!({"restore": {"skipVerification": false}}));
+    it.live("0,1").await?;
+    let restored = &cluster.status()["restored"];
+    ensure!(restored["missingModules"] == json!(module), "{restored}");
+    Ok(())
 }

@@ -143,6 +143,7 @@ async fn restore_and_verify(
     ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
     let collations = CollationSurvey::read(&context.server.layout).await?;
     restored.collation_change = collations.change_from_catalog().map(|change| change.to_string());
+    restored.missing_modules = Box::pin(fit::find_missing_modules(&context.server.layout, restore)).await?;
     recovery::verify_and_stop(context, binaries, &collations, !restore.skip_verification).await?;
     let from = RestoredFrom {
         cluster_uid: selected.uid.clone(),

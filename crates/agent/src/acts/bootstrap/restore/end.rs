@@ -28,6 +28,7 @@ pub(super) fn judge(
         seconds_before_target,
         unusable_databases: Vec::new(),
         collation_change: None,
+        missing_modules: None,
         cluster_uid: None,
         later_cluster_uid: None,
         missing_segment: unfinished_push(plan, end).filter(|_| why != RestoreEnd::Target),
@@ -78,6 +79,7 @@ pub(super) fn for_older_operator(restored: Restored) -> Restored {
         abandoned_timelines: Vec::new(),
         later_timeline: None,
         unconfirmed_by: None,
+        missing_modules: None,
         ..restored.clone()
     };
     if known == restored {

@@ -1,12 +1,13 @@
 //! Checks that the manifest fits the backup, while the fields concerned can still be edited.
 
 use anyhow::{Context as _, bail, ensure};
-use api::{MemberSettings, Restore};
+use api::{MemberSettings, Restore, Restored};
 use backup::{Info, RestoredFrom};
 use jiff::Timestamp;
+use postgres::catalog::modules::find_unloadable;
 use postgres::catalog::roles::Application;
 use postgres::verification::restored::{has_application, list_applications};
-use postgres::{Major, Session};
+use postgres::{Layout, Major, Session};
 
 use super::CORRECT_SOURCE;
 use super::plan::RestorePlan;
@@ -55,6 +56,25 @@ fn ensure_same_version(of_backups: Option<u16>, of_image: Major) -> anyhow::Resu
          {of_backups}, and spec.image to such an image if you name one"
     );
     Ok(())
+}
+
+/// Names the modules that the restored data uses and that do not load, which neither the replay nor amcheck
+/// notices. They do not keep the cluster closed, because the original may have lacked them too.
+pub(super) async fn find_missing_modules(
+    layout: &Layout,
+    restore: &Restore,
+) -> anyhow::Result<Option<String>> {
+    const FAILED: &str = "the modules of extensions cannot be checked (use the image of the original, or set \
+        bootstrap.restore.skipVerification)";
+    let unloadable = match find_unloadable(layout).await {
+        Err(error) if restore.skip_verification => {
+            tracing::warn!(error = telemetry::report(&error), "the modules of extensions are not checked");
+            return Ok(None);
+        }
+        other => other.context(FAILED)?,
+    };
+    let names = unloadable.into_keys().collect::<Vec<_>>().join(", ");
+    Ok((!names.is_empty()).then(|| names.chars().take(Restored::MAX_MISSING_MODULES_CHARS).collect()))
 }
 
 /// Fails if the application's Secret would name a database or a role that the restored data lacks.
