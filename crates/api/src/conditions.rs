@@ -317,7 +317,7 @@ pub mod reasons {
     pub const TARGET_REACHED: &str = "TargetReached";
     /// A restore without a target has replayed everything that was archived.
     pub const END_OF_ARCHIVE: &str = "EndOfArchive";
-    /// A cluster of this name went on in a later directory than the one that was restored.
+    /// The database went on in a later directory than the one that was restored.
     pub const LATER_WRITES_MISSING: &str = "LaterWritesMissing";
     /// The archive ends before the target time, and nothing shows whether the original wrote more.
     pub const ENDS_BEFORE_TARGET: &str = "EndsBeforeTarget";

@@ -29,7 +29,7 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub cluster_uid: Option<String>,
-    /// A directory in which a cluster of this name went on after `clusterUid`. The data lacks its writes.
+    /// A directory in which the database went on after `clusterUid`. The data lacks its writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub later_cluster_uid: Option<String>,

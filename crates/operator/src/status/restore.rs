@@ -28,7 +28,7 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     let ends = abandoned.as_ref().map_or_else(|| ends.clone(), |abandoned| format!("{ends}; {abandoned}"));
     if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
         let message = format!(
-            "the directory {uid} is restored, but a cluster of this name went on in {later}, and its writes \
+            "the directory {uid} is restored, but the database went on in {later}, and its writes \
              are missing: {ends}; if {later} has a backup, restore that directory to get them, as in \
              docs/go-back-in-time.md"
         );

@@ -97,9 +97,14 @@ pub(crate) fn choose<'a>(all: &'a [Directory], owner: Owner<'_>) -> Choice<'a> {
     last.map_or(Choice::Empty, Choice::Restore)
 }
 
-/// A directory in which `owner` went on after it was restored from `uid`. Prefers the one with the last backup.
+/// A directory in which `owner` went on after it was restored from `uid`, or in which that database went on
+/// after upgrades and takeovers. Prefers the one with the last backup.
 pub(crate) fn find_later<'a>(all: &'a [Directory], owner: Owner<'_>, uid: &str) -> Option<&'a Directory> {
-    let later = all.iter().filter(|it| it.belongs_to(owner) && link_to(all, it, uid).is_some());
+    let is_move = |link: &RestoredFrom| link.took_over || link.former_major.is_some();
+    let later = all.iter().filter(|it| {
+        let mut links = links_of(all, it).take_while(|link| it.belongs_to(owner) || is_move(link));
+        links.any(|link| link.cluster_uid == uid)
+    });
     later.max_by(|one, other| one.backup_time().cmp(&other.backup_time()))
 }
 
@@ -109,8 +114,13 @@ fn source_of(directory: &Directory) -> Option<&RestoredFrom> {
 
 /// Follows the links from `later` back, and returns the one that leads to the directory `uid`.
 fn link_to<'a>(all: &'a [Directory], later: &'a Directory, uid: &str) -> Option<&'a RestoredFrom> {
-    let next = |link: &&'a RestoredFrom| source_of(all.iter().find(|it| it.uid == link.cluster_uid)?);
-    std::iter::successors(source_of(later), next).take(all.len()).find(|link| link.cluster_uid == uid)
+    links_of(all, later).find(|link| link.cluster_uid == uid)
+}
+
+/// The links from `later` back, newest first. They end even if they form a circle.
+fn links_of<'a>(all: &'a [Directory], later: &'a Directory) -> impl Iterator<Item = &'a RestoredFrom> {
+    let next = move |link: &&'a RestoredFrom| source_of(all.iter().find(|it| it.uid == link.cluster_uid)?);
+    std::iter::successors(source_of(later), next).take(all.len())
 }
 
 #[cfg(test)]
@@ -217,5 +227,12 @@ mod tests {
              a (shop/pg, last backup 2026-12-01T01:00:00Z), c (no name, last backup 2026-12-04T01:00:00Z), \
              e (test/pg, last backup 2026-12-03T01:00:00Z), and 1 more, which the member's log lists"
         );
+    }
+
+    #[test]
+    fn an_upgrade_makes_a_restore_stale_under_any_name() {
+        let all = directories("a day=1; b day=2 from=a upgraded; c day=3 from=b of=shop/copy");
+        let later = |uid| find_later(&all, Owner { cluster: "pg2", ..OWNER }, uid).map(|it| it.uid.as_str());
+        assert_eq!([later("a"), later("b")], [Some("b"), None]);
     }
 }
