@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::fixtures::{settled_cluster, spec_with_instances};
 use crate::wait;
-use crate::world::{BUDGET, CLUSTER, OperatorWorld, SECRET, STATEFUL_SET};
+use crate::world::{BUDGET, CLUSTER, OperatorWorld, ROLE_BINDING, SECRET, SERVICE, STATEFUL_SET};
 
 const OLD_NAME: &str = "old.example.test";
 const SERVER: &str = "pg-server-tls";
@@ -143,4 +143,20 @@ async fn the_renewal_of_a_repository_waits_some_days_for_a_backup() {
     assert!(is_due(&world, REPOSITORY).await, "the backup was interrupted");
     age(&world, &authority, REPOSITORY, 68).await;
     wait_for_renewal(&world, REPOSITORY).await;
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn objects_that_a_refused_spec_keeps_away_are_named() {
+    let (world, _operator, _agents) = settled_cluster("kept-away", spec_with_instances(1), 500).await;
+    world.edit("pg", json!({"postgres": {"hba": ["hostssl all all scram-sha-256"]}})).await;
+    world.wait_for_condition("pg", "SpecValid", "False", &["Refused"]).await;
+    world.delete(&SERVICE, "pg-pgwrite").await;
+    world.wait_for_condition("pg", "Ready", "False", &["Service pg-pgwrite", "SpecValid"]).await;
+    assert_eq!(world.status("pg").await.phase, Some(api::Phase::Degraded));
+    world.delete(&ROLE_BINDING, "pg-member").await;
+    world.delete(&STATEFUL_SET, "pg").await;
+    world.wait_for_condition("pg", "Ready", "False", &["RoleBinding pg-member", "StatefulSet pg"]).await;
+    world.edit("pg", json!({"postgres": null})).await;
+    world.wait_until_healthy("pg").await;
 }
