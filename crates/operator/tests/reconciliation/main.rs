@@ -12,6 +12,7 @@ mod choices;
 mod claim_deletion;
 mod collations;
 mod common;
+mod copies;
 mod databases;
 mod dry_run;
 mod fake_api;

@@ -42,7 +42,8 @@ async fn authority(world: &OperatorWorld) -> Authority {
 /// Stores a certificate that was issued `days` ago.
 async fn age(world: &OperatorWorld, authority: &Authority, secret: &str, days: i64) {
     let then = Timestamp::now() - SignedDuration::from_hours(24 * days);
-    let old = authority.issue(&Leaf::server(vec![OLD_NAME.to_owned()]), then).unwrap();
+    let hosts = vec![OLD_NAME.to_owned(), api::names::service_host(REPOSITORY, &world.namespace)];
+    let old = authority.issue(&Leaf::server(hosts), then).unwrap();
     let data = json!({"tls.crt": old.certificate_pem(), "tls.key": old.key_pem()});
     world.merge(&SECRET, secret, &json!({"stringData": data})).await;
 }
@@ -159,4 +160,18 @@ async fn objects_that_a_refused_spec_keeps_away_are_named() {
     world.wait_for_condition("pg", "Ready", "False", &["RoleBinding pg-member", "StatefulSet pg"]).await;
     world.edit("pg", json!({"postgres": null})).await;
     world.wait_until_healthy("pg").await;
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_repository_certificate_of_another_namespace_is_replaced() {
+    let (world, _operator, _agents) = settled_cluster("moved-repository", full_spec(), 500).await;
+    let leaf = Leaf::server(vec![api::names::service_host(REPOSITORY, "original")]);
+    let copied = authority(&world).await.issue(&leaf, Timestamp::now()).unwrap();
+    world.merge(&SECRET, REPOSITORY, &json!({"stringData": {"tls.crt": copied.certificate_pem()}})).await;
+    let host = api::names::service_host(REPOSITORY, &world.namespace);
+    wait::until("a certificate for this namespace", async || {
+        pki::covers_host(&entry(&world, REPOSITORY, "tls.crt").await, &host).then_some(()).ok_or("the copy")
+    })
+    .await;
 }

@@ -39,6 +39,7 @@ mod paused;
 mod policies;
 mod pools;
 mod proxy;
+mod pull_secrets;
 mod quiet;
 mod rebuild;
 mod record;
