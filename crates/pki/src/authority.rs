@@ -32,8 +32,9 @@ pub enum AuthorityError {
     },
     #[error("cannot sign the certificate")]
     Sign(#[source] rcgen::Error),
-    #[error("cannot read the authority's private key")]
-    ReadKey(#[source] rcgen::Error),
+    /// The parser's error is left out, because it can quote a line of the key.
+    #[error("cannot read the authority's private key; it must be PKCS#8 in PEM, without blank lines")]
+    ReadKey,
     #[error("cannot read the authority's certificate")]
     ReadCertificate(#[source] rcgen::Error),
     /// For example, the certificate was replaced in the Secret, but its key was not.
@@ -76,7 +77,7 @@ impl Authority {
     /// Parses an authority, and checks that the certificate and the key belong together.
     pub fn from_pem(certificate_pem: &str, key_pem: &str) -> Result<Self, AuthorityError> {
         tls::keys_match(certificate_pem, key_pem).map_err(AuthorityError::Mismatch)?;
-        let key = KeyPair::from_pem(key_pem).map_err(AuthorityError::ReadKey)?;
+        let key = KeyPair::from_pem(key_pem).or(Err(AuthorityError::ReadKey))?;
         Issuer::from_ca_cert_pem(certificate_pem, key).map_err(AuthorityError::ReadCertificate)?;
         let validity = validity::validity(certificate_pem).map_err(AuthorityError::Validity)?;
         Ok(Self { certificate_pem: certificate_pem.into(), key_pem: key_pem.into(), validity })
@@ -101,7 +102,7 @@ impl Authority {
 
     /// Issues a certificate with a new key for `leaf`. The certificate expires no later than the authority.
     pub fn issue(&self, leaf: &Leaf, now: Timestamp) -> Result<IssuedCertificate, AuthorityError> {
-        let authority_key = KeyPair::from_pem(&self.key_pem).map_err(AuthorityError::ReadKey)?;
+        let authority_key = KeyPair::from_pem(&self.key_pem).or(Err(AuthorityError::ReadKey))?;
         let issuer = Issuer::from_ca_cert_pem(&self.certificate_pem, authority_key)
             .map_err(AuthorityError::ReadCertificate)?;
         let key = generate_key()?;
@@ -156,6 +157,9 @@ mod tests {
         let key = made.key_pem();
         let secret = key.lines().nth(2).unwrap();
         let decimal = format!("{:?}", secret.as_bytes());
+        let with_blank_line = key.replace("\n-----END", "\n\n-----END");
+        let outcome = format!("{:?}", Authority::from_pem(certificate, &with_blank_line));
+        assert!(key.lines().all(|line| !outcome.contains(line)));
         for separator in [" ", "\\n", ""] {
             let flat = key.replace('\n', separator);
             let combined = format!("{key}{certificate}").replace('\n', separator);

@@ -42,12 +42,11 @@ impl fmt::Debug for Fingerprint {
 
 #[derive(Debug, Error)]
 pub enum BundleError {
-    #[error("certificate {index} of the bundle cannot be read")]
+    /// The parser's error is left out, because it can quote a private key on the same line.
+    #[error("certificate {index} of the bundle is not PEM; check its line breaks")]
     Read {
         /// Counted from 0.
         index: usize,
-        #[source]
-        source: rustls_pki_types::pem::Error,
     },
     #[error("certificate {index} of the bundle is not X.509")]
     Parse {
@@ -70,8 +69,7 @@ impl Bundle {
     pub fn from_pem(pem: &str) -> Result<Self, BundleError> {
         let mut bundle = Self { pems: Vec::new(), ders: Vec::new() };
         for (index, text) in split(pem).into_iter().enumerate() {
-            let der = CertificateDer::from_pem_slice(text.as_bytes())
-                .map_err(|source| BundleError::Read { index, source })?;
+            let der = CertificateDer::from_pem_slice(text.as_bytes()).or(Err(BundleError::Read { index }))?;
             x509_parser::parse_x509_certificate(&der)
                 .map_err(|source| BundleError::Parse { index, source })?;
             if !bundle.ders.contains(&der) {

@@ -62,7 +62,7 @@ pub fn verify_foreign_certificate(
     at: Timestamp,
 ) -> Result<String, ForeignCertificateError> {
     let (chain, _) = identity(certificate_pem, key_pem).map_err(|error| match error {
-        TlsError::Key(_) => ForeignCertificateError::NoKey,
+        TlsError::Key => ForeignCertificateError::NoKey,
         TlsError::Mismatch(rustls::Error::InconsistentKeys(_)) => ForeignCertificateError::Mismatch,
         other => other.into(),
     })?;

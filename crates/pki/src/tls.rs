@@ -32,14 +32,15 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem:
 use std::sync::Arc;
 use thiserror::Error;
 
+/// No variant keeps the PEM parser's error. That quotes a line, which is the whole key if line breaks were lost.
 #[derive(Debug, Error)]
 pub enum TlsError {
-    #[error("cannot read the certificate")]
-    Certificate(#[source] rustls_pki_types::pem::Error),
+    #[error("the certificate is not PEM; check its line breaks")]
+    Certificate,
     #[error("no certificate in the PEM")]
     NoCertificate,
-    #[error("cannot read the private key")]
-    Key(#[source] rustls_pki_types::pem::Error),
+    #[error("the private key is not PEM without a passphrase; check its line breaks")]
+    Key,
     /// For example, the certificate was replaced in the Secret, but its key was not.
     #[error("certificate and private key do not belong together")]
     Mismatch(#[source] RustlsError),
@@ -155,17 +156,17 @@ pub(crate) fn roots(bundle: &Bundle) -> Result<Arc<RootCertStore>, TlsError> {
 }
 
 /// Parses a certificate chain and its private key, and checks that they belong together.
-pub(crate) fn identity(
+pub fn identity(
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), TlsError> {
     let chain = CertificateDer::pem_slice_iter(certificate_pem.as_bytes())
         .collect::<Result<Vec<_>, _>>()
-        .map_err(TlsError::Certificate)?;
+        .or(Err(TlsError::Certificate))?;
     if chain.is_empty() {
         return Err(TlsError::NoCertificate);
     }
-    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).map_err(TlsError::Key)?;
+    let key = PrivateKeyDer::from_pem_slice(key_pem.as_bytes()).or(Err(TlsError::Key))?;
     let signer =
         provider().key_provider.load_private_key(key.clone_key()).or(Err(TlsError::UnsupportedKey))?;
     CertifiedKey::new(chain.clone(), signer).keys_match().map_err(TlsError::Mismatch)?;

@@ -13,8 +13,7 @@ use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use rustls_pki_types::{CertificateDer, ServerName};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
@@ -141,11 +140,9 @@ impl Tls {
 
 impl ClientTls {
     fn new(certificate: &str, key: &str) -> anyhow::Result<Self> {
-        let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(certificate.as_bytes()).collect();
-        let chain = chain.context("use tls.crt of --server-tls")?;
+        let (chain, key) = pki::identity(certificate, key).context("use --server-tls")?;
         let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
         let (end_point, own_name) = (end_point(shown), first_name(shown));
-        let key = PrivateKeyDer::from_pem_slice(key.as_bytes()).context("use tls.key of --server-tls")?;
         let mut config = ServerConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
