@@ -97,6 +97,19 @@ impl Parsed {
         self.text.borrow().as_ref().map_or(0, |text| text.len())
     }
 
+    /// Whether the text may have a literal such as `'now'`, which PostgreSQL replaces by the time of the Parse.
+    /// The word counts outside of literals too, because a false match only costs another Parse.
+    pub(crate) fn may_depend_on_parse_time(&self) -> bool {
+        const WORDS: [&[u8]; 4] = [b"now", b"today", b"tomorrow", b"yesterday"];
+        let Some(text) = &*self.text.borrow() else { return true };
+        let mut pieces = text.split_inclusive(|byte| !byte.is_ascii_alphabetic());
+        pieces.any(|piece| {
+            piece.split_last().is_some_and(|(next, word)| {
+                *next != b'(' && WORDS.iter().any(|it| word.eq_ignore_ascii_case(it))
+            })
+        })
+    }
+
     pub(crate) fn copy_text(&self, to: &mut Vec<u8>) {
         to.extend_from_slice(self.text.borrow().as_deref().unwrap_or_default());
     }

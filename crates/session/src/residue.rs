@@ -42,6 +42,15 @@ pub(crate) enum Shared {
 }
 
 impl Shared {
+    /// A statement that holds the time of its Parse must not serve a client that prepares the same text later.
+    pub(crate) fn parsed_again(parsed: &Rc<Parsed>, types: u64, columns: Columns) -> Self {
+        if parsed.may_depend_on_parse_time() {
+            Self::Of(Rc::downgrade(parsed))
+        } else {
+            Self::Described(types, columns)
+        }
+    }
+
     pub(crate) fn serves(&self, parsed: &Rc<Parsed>) -> bool {
         match self {
             Self::Of(origin) => origin.as_ptr() == Rc::as_ptr(parsed),

@@ -306,7 +306,7 @@ impl Session {
             }
             Unanswered::Recheck(parsed) => {
                 let types = digest(std::mem::take(&mut self.request.parameter_description));
-                self.note_shared(&parsed, Shared::Described(types, Columns::read(body)));
+                self.note_shared(&parsed, Shared::parsed_again(&parsed, types, Columns::read(body)));
                 let is_same = parsed.columns.get().is_none_or(|columns| columns == Columns::read(body));
                 // PostgreSQL too lets the columns of `FETCH` and `EXECUTE` change.
                 let is_query =
