@@ -27,7 +27,7 @@ use crate::Flags;
 use crate::agents::Route;
 use crate::metrics::Metrics;
 use crate::process::Proxy;
-use crate::server::{Connection, Credentials, LoggedIn};
+use crate::server::{Connection, ConnectionLimit, Credentials, LoggedIn};
 pub(crate) use password::PasswordCheck;
 pub(crate) use sweep::keep_sweeping;
 
@@ -55,6 +55,8 @@ pub(crate) struct Pool {
     rights: Cell<(i64, Instant)>,
     password: PasswordCheck,
     refused_at: Cell<Option<Instant>>,
+    /// Its connections count towards these limits.
+    limits: [ConnectionLimit; 3],
     /// Those in use too.
     connections: RefCell<Vec<(RunId, Weak<i32>)>>,
     waiting: Gauge,
@@ -117,6 +119,7 @@ impl Pools {
             rights: Cell::new((rights, Instant::now())),
             password,
             refused_at: Cell::new(None),
+            limits: ConnectionLimit::all_of(&credentials.startup),
             connections: RefCell::default(),
             waiting: self.waiting.clone(),
             idle: RefCell::default(),

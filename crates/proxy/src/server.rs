@@ -3,7 +3,8 @@
 mod login;
 pub(crate) mod scram;
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
+use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
@@ -83,6 +84,20 @@ pub(crate) enum LoginError {
     OtherRun,
 }
 
+/// A limit on the number of connections. PostgreSQL reports all three with the same SQLSTATE.
+#[derive(PartialEq, Eq, Hash)]
+pub(crate) enum ConnectionLimit {
+    Server,
+    Role(String),
+    Database(String),
+}
+
+impl ConnectionLimit {
+    pub(crate) fn all_of(startup: &Startup) -> [Self; 3] {
+        [Self::Server, Self::Role(startup.user.clone()), Self::Database(startup.database.clone())]
+    }
+}
+
 impl LoginError {
     fn sqlstate(&self) -> Option<&[u8]> {
         if let Self::Refused(body) = self { error_field(body, field::SQLSTATE) } else { None }
@@ -90,6 +105,15 @@ impl LoginError {
 
     pub(crate) fn is_full(&self) -> bool {
         self.sqlstate() == Some(b"53300")
+    }
+
+    fn reached_limit(&self, startup: &Startup) -> Option<ConnectionLimit> {
+        let Self::Refused(body) = self else { return None };
+        self.is_full().then(|| match error_field(body, field::ROUTINE) {
+            Some(b"InitializeSessionUserId") => ConnectionLimit::Role(startup.user.clone()),
+            Some(b"CheckMyDatabase") => ConnectionLimit::Database(startup.database.clone()),
+            _ => ConnectionLimit::Server,
+        })
     }
 
     /// Whether another attempt can succeed without anybody's correction.
@@ -112,8 +136,8 @@ pub(crate) struct Servers {
     certificates: Rc<Certificates>,
     metrics: Metrics,
     attaching: Semaphore,
-    /// A login has found no free connection slot since this was last taken.
-    pub(crate) was_full: Cell<bool>,
+    /// The limits that have refused a login since the pools were last swept.
+    pub(crate) reached_limits: RefCell<HashSet<ConnectionLimit>>,
     last_logged: RefCell<(Option<RunId>, String)>,
 }
 
@@ -125,7 +149,7 @@ impl Servers {
             certificates,
             metrics,
             attaching,
-            was_full: Cell::new(false),
+            reached_limits: RefCell::default(),
             last_logged: RefCell::default(),
         }
     }
@@ -139,7 +163,7 @@ impl Servers {
         let outcome = login::log_in(target, credentials, &self.certificates.current().to_postgres).await;
         if let Err(error) = &outcome {
             self.metrics.server_login_failures.inc();
-            self.was_full.set(self.was_full.get() || error.is_full());
+            self.reached_limits.borrow_mut().extend(error.reached_limit(&credentials.startup));
             // The server's text can quote the client's parameters, and is in the server's own log.
             let error = error
                 .sqlstate()

@@ -20,10 +20,11 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         let (mut idle, mut used) = (0, 0);
-        let is_server_full = proxy.servers.was_full.take();
+        let reached = proxy.servers.reached_limits.take();
         pools.by_login.borrow_mut().retain(|(route, _), pool| {
             let has_clients = Rc::strong_count(pool) > 1;
-            pool.sweep(|run| proxy.agents.find(*route, run).is_some(), has_clients, is_server_full);
+            let is_at_limit = pool.limits.iter().any(|limit| reached.contains(limit));
+            pool.sweep(|run| proxy.agents.find(*route, run).is_some(), has_clients, is_at_limit);
             if pool.password.take_due(Instant::now()) {
                 let count = pool.connections.borrow().len();
                 let pool = Rc::clone(pool);
@@ -41,8 +42,8 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
 }
 
 impl Pool {
-    fn sweep(&self, is_current: impl Fn(RunId) -> bool, has_clients: bool, is_server_full: bool) {
-        let limit = match (is_server_full, has_clients) {
+    fn sweep(&self, is_current: impl Fn(RunId) -> bool, has_clients: bool, is_at_limit: bool) {
+        let limit = match (is_at_limit, has_clients) {
             (true, _) => SWEEP_INTERVAL,
             (false, false) => UNUSED_TIMEOUT,
             (false, true) => IDLE_TIMEOUT,
@@ -51,7 +52,7 @@ impl Pool {
         self.idle.borrow_mut().retain_mut(|(since, server)| {
             let is_due = since.elapsed() >= limit || self.is_old(&server.connection, now);
             // Sessions with an old password can go on with one connection, and new logins need the room.
-            let is_spare = is_server_full && self.connections_to(server.login.run) > 1;
+            let is_spare = is_at_limit && self.connections_to(server.login.run) > 1;
             let closes = is_due && (!has_clients || is_spare || self.password.allow_close(now));
             !closes && is_current(server.login.run) && is_usable(server)
         });
