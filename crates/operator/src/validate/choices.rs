@@ -18,7 +18,9 @@ use super::{
 };
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, choices::Choices, facts::template_hash, pool_id::PoolId},
+    dereference::{
+        ObservedCluster, choices::Choices, facts::template_hash, major_upgrade::ALL_CHECKS, pool_id::PoolId,
+    },
 };
 
 /// The earlier choices for a cluster, and which of them may change now.
@@ -147,8 +149,10 @@ pub fn choose(
     };
     let is_kept = |earlier: &Choices| *update != ImageUpdate::All && earlier.image == image && fits(earlier);
     // A new agent would replace the proxies, which carry the sessions through a major upgrade.
-    let is_upgrading =
-        |earlier: &Choices| upgrade.is_some() && earlier.agent_revision.supports(Capability::MajorUpgrade);
+    let is_upgrading = |earlier: &Choices| {
+        let needed = if earlier.pending_upgrade().is_some() { ALL_CHECKS } else { Capability::MajorUpgrade };
+        upgrade.is_some() && earlier.agent_revision.supports(needed)
+    };
     let is_current = |earlier: &Choices| {
         earlier.agent_image == defaults.agent_image && earlier.agent_revision == AgentRevision::CURRENT
     };

@@ -1,7 +1,7 @@
 //! The obstacles to a major upgrade that the operator sees. The leader finds those in the data.
 
 use api::{
-    Capability, ImagePullPolicy,
+    ImagePullPolicy,
     conditions::types,
     major_upgrade::{MajorUpgrade, ObstacleCode as Code, UpgradeObstacle},
     names::{self, labels},
@@ -9,7 +9,11 @@ use api::{
 
 use crate::{
     build::{DesiredMembers, logical_slots::name_slots},
-    dereference::{ObservedCluster, facts::template_hash, major_upgrade::UpgradeTarget},
+    dereference::{
+        ObservedCluster,
+        facts::template_hash,
+        major_upgrade::{ALL_CHECKS, UpgradeTarget},
+    },
     validate::cluster::ValidatedCluster,
 };
 
@@ -27,7 +31,7 @@ pub(super) fn of_roll_out(
         (cluster.spec.paused, Code::Paused, "spec.paused is set; remove it"),
         (cluster.spec.instances == 0, Code::Paused, "spec.instances is 0; start the cluster"),
         (
-            !cluster.choices.agent_revision.supports(Capability::MajorUpgrade),
+            !cluster.choices.agent_revision.supports(ALL_CHECKS),
             Code::Member,
             "the members' agent is too old for an upgrade; the condition AgentOutdated says how to replace it",
         ),
