@@ -182,6 +182,9 @@ pub async fn apply(
         (None, None) => {}
     }
 
+    // A member may have lost its node by the time that a pause ends or the spec is accepted again.
+    outcome.duties.run(Duty::DivergedWalNotes, retained_objects::note_diverged_wal(calls, observed)).await;
+
     // The remaining duties need no accepted spec. Each makes up for one that has not been done.
     if desired.is_none() || outcome.are_settings_blocked() {
         outcome.duties.run(Duty::Requests, settings_patch::update_requests(calls, observed)).await;

@@ -19,6 +19,7 @@ pub(super) enum Duty {
     /// The members' ServiceAccount and its rights.
     Access,
     VolumeNotes,
+    DivergedWalNotes,
     Passwords,
     Certificates,
     /// The Secrets that a member needs to start exist, even if they cannot be updated now.
@@ -61,6 +62,7 @@ impl Duty {
             | Self::CommonMetadata
             | Self::Access
             | Self::VolumeNotes
+            | Self::DivergedWalNotes
             | Self::Passwords
             | Self::BackupKey
             | Self::Services

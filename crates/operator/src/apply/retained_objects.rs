@@ -1,6 +1,6 @@
 //! Patches the metadata of objects that outlive their cluster: volume claims, the Lease and password Secrets.
 //!
-//! This module only adds annotations to the claims and the Lease, because others write their content.
+//! This module only changes annotations of the claims and the Lease, because others write their content.
 //! Kubernetes creates the claims, and the members write the record on the Lease.
 //!
 //! A user can choose a password by creating its Secret. This module adds the cluster's label to that Secret.
@@ -19,7 +19,7 @@ use crate::{
         metadata::retaining_annotations,
         secrets::{SUPERUSER, password_of, text},
     },
-    dereference::{objects::ObservedObjects, volume_note::VolumeNote},
+    dereference::{ObservedCluster, claims, objects::ObservedObjects, volume_note::VolumeNote},
     validate::cluster::ValidatedCluster,
     writes,
 };
@@ -38,6 +38,19 @@ pub(super) async fn annotate(
     }
     if let Some(lease) = observed.lease() {
         add_annotations(calls, lease, &retaining_annotations()).await?;
+    }
+    Ok(())
+}
+
+/// Notes on each claim whether it holds diverged WAL, so that it is not replaced once its member is silent.
+pub(super) async fn note_diverged_wal(calls: &Calls, observed: &ObservedCluster) -> Result<(), ApplyError> {
+    for claim in observed.objects.claims.iter().filter(|it| it.metadata.deletion_timestamp.is_none()) {
+        let member = claims::pod_of(claim).and_then(|pod| observed.facts.member(pod));
+        let is_kept = claims::keeps_diverged_wal(claim, &observed.cluster, member.is_some_and(|it| it.ready));
+        if is_kept != claim.annotations().contains_key(claims::DIVERGED_WAL_NOTE) {
+            let note = json!({claims::DIVERGED_WAL_NOTE: is_kept.then_some("true")});
+            patch_metadata(calls, claim, &json!({"uid": claim.uid(), "annotations": note})).await?;
+        }
     }
     Ok(())
 }

@@ -123,6 +123,7 @@ pub struct MemberFacts {
     /// The scheduler found no node for the pod.
     pub unscheduled: bool,
     pub claim: Option<ClaimFacts>,
+    pub keeps_diverged_wal: bool,
     /// Whether changed parameters need a restart, according to the cluster's status. `None` if the member has
     /// not yet reported on the current spec, for example while it restarts.
     pub pending_restart: Option<bool>,
@@ -537,13 +538,15 @@ fn member_facts(
             let lacks_probe = !pools.iter().any(|it| it.id == pool && it.is_passive())
                 && pod.spec.as_ref().is_some_and(|pod| liveness::is_outdated(&cluster.spec, pod));
             let hash = template_hash(Some(&pod.metadata)).filter(|_| is_current && !lacks_probe);
+            let ready = is_pod_ready || unready_side_cars.is_some();
+            let claim = observed.claims.iter().find(|it| claims::pod_of(it) == Some(seen.name.as_str()));
             let member = MemberFacts {
                 uid: seen.uid,
                 is_held: pools.iter().any(|it| it.id == pool && it.replay != Replay::Delayed)
                     || report.is_some_and(|member| member.replay.as_ref().is_some_and(|replay| replay.held)),
                 hash: hash.map(str::to_owned),
                 made_from: template_hash(Some(&pod.metadata)).map(str::to_owned),
-                ready: is_pod_ready || unready_side_cars.is_some(),
+                ready,
                 terminating: seen.terminating,
                 terminating_for,
                 never_started: pod_phase(pod) == Some("Pending") && unready_side_cars.is_none(),
@@ -556,6 +559,7 @@ fn member_facts(
                 keeps_failing: report.is_some_and(older_messages::keeps_failing),
                 unscheduled: is_unscheduled(pod),
                 claim: claim_facts(observed, &pool, &seen.name),
+                keeps_diverged_wal: claim.is_some_and(|it| claims::keeps_diverged_wal(it, cluster, ready)),
                 pool,
                 pending_restart: pending,
             };

@@ -407,13 +407,21 @@ fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
 /// until a user deletes that WAL (§4 step 10).
 fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
     let members = inputs.reported_members().iter();
-    let kept: Vec<String> = members
+    let mut kept: Vec<String> = members
+        .clone()
         .flat_map(|member| {
             let describe =
                 |kept: &api::KeptWal| format!("{} keeps {} bytes in {}", member.name, kept.bytes, kept.path);
             member.diverged_wal.iter().map(describe)
         })
         .collect();
+    for (pod, member) in inputs.observed.facts.all_members() {
+        if member.keeps_diverged_wal
+            && !members.clone().any(|it| it.name == *pod && !it.diverged_wal.is_empty())
+        {
+            kept.push(format!("{pod} kept some at its last report"));
+        }
+    }
     if kept.is_empty() {
         let message = "no member keeps diverged WAL";
         return WantedCondition::new(types::DIVERGED_MEMBER, false, reasons::NOTHING_KEPT, message);

@@ -57,8 +57,10 @@ pub(crate) async fn reclone(connection: &Connection, arguments: &cli::MemberOper
     let claim =
         Right("get persistentvolumeclaims").call(cluster.api::<PersistentVolumeClaim>().get(&name)).await?;
     if !arguments.yes {
-        let warning =
-            format!("This deletes the volume claim {name} in {}, with the data on it.", cluster.namespace());
+        let warning = format!(
+            "This deletes the volume claim {name} in {}, with the data and any diverged WAL on it.",
+            cluster.namespace()
+        );
         terminal::confirm(&warning, member)?;
     }
     let request = Reclone { member: member.clone(), claim_uid: claim.uid().context("the claim has no UID")? };

@@ -9,6 +9,8 @@
 //!
 //! No commit depends on a passive member, so only the first condition applies to it.
 //!
+//! Diverged WAL has no other copy, so a volume that holds some stays unless its Node is gone (decision 127).
+//!
 //! A pod is left alone if a kubelet may still be running it, for example on an unreachable node.
 
 use api::names;
@@ -90,7 +92,9 @@ pub(super) fn decide_among(facts: &ClusterFacts, pods: Vec<String>) -> Replaceme
             return ReplacementStep::Held { pod, why, leave: false };
         }
         let Some(cause) = replacement_cause(facts, member, claim) else { continue };
-        match find_objection(facts, &pod) {
+        let of_wal = || explain_diverged_wal(&pod, member, claim).map(|why| (why, false));
+        let objection = find_objection(facts, &pod).or_else(of_wal);
+        match objection {
             None => {
                 return ReplacementStep::Replace(Replacement {
                     claim: ClaimDeletion {
@@ -159,6 +163,16 @@ fn replacement_cause(facts: &ClusterFacts, member: &MemberFacts, claim: &ClaimFa
         // Without a volume, nothing ties the member to a node.
         ClaimFacts { bound: false, .. } => None,
     }
+}
+
+/// Only a user may give up diverged WAL that can still be reached, because it may hold confirmed commits.
+fn explain_diverged_wal(pod: &str, member: &MemberFacts, claim: &ClaimFacts) -> Option<String> {
+    (member.keeps_diverged_wal && !matches!(claim.location, VolumeLocation::Gone(_))).then(|| {
+        format!(
+            "its volume holds diverged WAL, which may be the only copy of some commits; let it run on its \
+             node again, or run `kubectl matriarch reclone {pod}`, which destroys that WAL"
+        )
+    })
 }
 
 /// Returns why the member's copy of the data may still be needed (S6). The returned `bool` is true if the

@@ -59,7 +59,9 @@ pub(super) fn check_refusals(
             ),
         );
     }
-    if reports(observed).any(|it| it.name == *pod && !it.diverged_wal.is_empty()) {
+    if facts.member(pod).is_some_and(|it| it.keeps_diverged_wal)
+        || reports(observed).any(|it| it.name == *pod && !it.diverged_wal.is_empty())
+    {
         return stop(
             Reason::DivergedWal,
             format!(
