@@ -144,8 +144,8 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         }
         let facts = &inputs.observed.facts;
         let pods = facts.all_members().map(|(pod, _)| pod).filter(|pod| !facts.rests(pod));
-        let troubled: Vec<String> =
-            pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?))).collect();
+        let reported = pods.filter_map(|pod| Some(format!("{pod} ({})", problem(inputs, pod)?)));
+        let troubled: Vec<String> = deleted_claims(inputs.observed).chain(reported).collect();
         let side_cars =
             describe(inputs.observed.facts.unready_side_cars().map(|(pod, why)| (Some(pod), why)));
         if !side_cars.is_empty() {
@@ -184,6 +184,18 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         .collect();
     let message = format!("not ready: {}", described.join(", "));
     WantedCondition::new(types::DEGRADED, true, reasons::MEMBERS_MISSING, message)
+}
+
+/// Kubernetes keeps a deleted claim while its pod exists, so the data can be saved if somebody learns of it.
+fn deleted_claims(observed: &ObservedCluster) -> impl Iterator<Item = String> {
+    let members = observed.facts.all_members();
+    members.filter(|(_, it)| it.claim.as_ref().is_some_and(|claim| claim.terminating)).map(|(pod, _)| {
+        format!(
+            "{pod} (its claim {} was deleted, so a stop or an eviction destroys that copy of the data; make \
+             sure of another copy, then delete this pod and wait for its clone)",
+            api::names::data_claim(pod)
+        )
+    })
 }
 
 /// The problem that the status lists for this member, as reported by the member itself or by the leader.
