@@ -140,6 +140,8 @@ pub struct Changes {
     pub resized_claims: Vec<(String, api::Size)>,
     /// The Secrets that were missing beside existing data, and have a new password or authority now.
     pub replaced_secrets: Vec<String>,
+    /// The other namespace that the application's Secret has led to until now.
+    pub copied_from: Option<String>,
     /// The first refused change of a Service that goes on serving as it is.
     refused_service: Option<ApplyError>,
     /// Whether `spec.proxy` was removed while the ordinary keys of the Secrets named the proxy.

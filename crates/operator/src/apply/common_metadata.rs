@@ -76,8 +76,19 @@ async fn update_slice(
     if slice.labels().get(labels::SLICE_MANAGED_BY).is_none_or(|by| by != api::MANAGED_BY) {
         return Ok(());
     }
-    let Some(metadata) = changed(cluster, &slice.metadata, &ObjectMeta::default()) else { return Ok(()) };
+    let mut metadata = slice.metadata.clone();
+    cluster.spec.common_metadata.overwrite(&mut metadata, &ObjectMeta::default());
+    exclude_from_copies(&mut metadata);
+    if metadata == slice.metadata {
+        return Ok(());
+    }
     unless_gone(slice, writes::replace(calls, &EndpointSlice { metadata, ..slice.clone() }).await)
+}
+
+/// Keeps Velero from saving a slice. In a copy of the namespace, it would lead clients to the original's pods.
+pub(super) fn exclude_from_copies(slice: &mut ObjectMeta) {
+    let labels = slice.labels.get_or_insert_default();
+    labels.entry("velero.io/exclude-from-backup".to_owned()).or_insert_with(|| "true".to_owned());
 }
 
 fn changed(cluster: &ValidatedCluster, there: &ObjectMeta, except: &ObjectMeta) -> Option<ObjectMeta> {

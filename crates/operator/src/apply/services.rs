@@ -11,7 +11,7 @@ use kubernetes::{
     endpoint_slices::{IpFamily, SliceRoute, Slices},
 };
 
-use super::{Applier, ApplyError, Changes, service_selector, stale_slices};
+use super::{Applier, ApplyError, Changes, common_metadata, service_selector, stale_slices};
 use crate::{
     build::routes,
     dereference::ObservedCluster,
@@ -57,9 +57,11 @@ pub(super) async fn apply_route(
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for family in &families {
         let family = if family == IpFamily::V6.as_str() { IpFamily::V6 } else { IpFamily::V4 };
-        let created =
-            slices.create_missing(route, family, |it| cluster.spec.common_metadata.add_to(it)).await;
-        created.map_err(ApplyError::failed_to("create an EndpointSlice"))?;
+        let created = slices.create_missing(route, family, |metadata| {
+            cluster.spec.common_metadata.add_to(metadata);
+            common_metadata::exclude_from_copies(metadata);
+        });
+        created.await.map_err(ApplyError::failed_to("create an EndpointSlice"))?;
     }
     Ok(families)
 }

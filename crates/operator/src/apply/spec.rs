@@ -29,6 +29,7 @@ use crate::{
         certificates::{Certificates, stored::StoredCertificates},
         config_map, metadata,
         objects::DesiredObjects,
+        secrets::foreign_namespace,
     },
     dereference::ObservedCluster,
     ownership::has_cluster_label,
@@ -135,7 +136,10 @@ impl SpecWriter<'_> {
             }
             Ok(())
         };
-        duties.run(Duty::Passwords, passwords).await;
+        if duties.run(Duty::Passwords, passwords).await.is_some() {
+            changes.copied_from =
+                existing.app.as_ref().and_then(|it| foreign_namespace(it, &cluster.namespace));
+        }
 
         let Certificates { authority, server, peer, client, .. } = &objects.certificates;
         let certificates = async {

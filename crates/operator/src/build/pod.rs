@@ -117,6 +117,11 @@ fn metadata(cluster: &ValidatedCluster, pool: &ValidatedPool) -> ObjectMeta {
     annotations.insert("kubectl.kubernetes.io/default-container".to_owned(), CONTAINER.to_owned());
     let (key, volumes) = EVICTABLE_VOLUMES;
     annotations.insert(key.to_owned(), volumes.join(","));
+    // Velero's file-system backup would otherwise save the private keys and passphrases that are in memory.
+    let excludes = "backup.velero.io/backup-volumes-excludes";
+    if !cluster.spec.common_metadata.annotations.contains_key(excludes) {
+        annotations.insert(excludes.to_owned(), volumes.join(","));
+    }
     if let Some(at) = &cluster.restarted_at {
         annotations.insert(labels::RESTARTED_AT.to_owned(), at.clone());
     }

@@ -164,6 +164,13 @@ pub fn hosts(secret: &Secret) -> impl Iterator<Item = (&str, String)> {
         .filter_map(|key| Some((key, text(secret, key)?)))
 }
 
+/// The namespace that a login's Secret leads to, unless that is `own`. Such a Secret was copied from there.
+pub fn foreign_namespace(secret: &Secret, own: &str) -> Option<String> {
+    let host = text(secret, "host")?;
+    let (_, namespace) = host.strip_suffix(".svc")?.split_once('.')?;
+    (namespace != own).then(|| namespace.to_owned())
+}
+
 /// Whether the ordinary keys of a login's Secret name the session proxy.
 pub fn names_proxy(secret: &Secret) -> bool {
     text(secret, PROXY_HOST).is_some_and(|host| Some(host) == text(secret, "host"))

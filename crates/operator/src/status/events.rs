@@ -41,12 +41,7 @@ pub(super) async fn send_events(
             .publish(cluster, Severity::Warning, reasons::DEFAULT_PROXY_REMOVED, "RemoveProxy", &note)
             .await;
     }
-    for secret in &applied.changes.replaced_secrets {
-        let note = format!(
-            "the Secret {secret} was missing, so it was made anew with another password or key; clients must read their Secrets again; if that was a mistake, write your copy of the former values into it"
-        );
-        events.publish(cluster, Severity::Warning, reasons::SECRET_REPLACED, "Create", &note).await;
-    }
+    report_secrets(events, cluster, &applied.changes).await;
     for service in removed_selectors {
         tracing::warn!(cluster = %cluster.name_any(), service, "removed the selector of a Service");
         let note = format!(
@@ -104,6 +99,26 @@ pub(super) async fn send_events(
         }
         tracing::warn!(cluster = %cluster.name_any(), condition = type_, reason = now.reason, message = now.message, "condition");
         events.publish(cluster, Severity::Warning, &now.reason, "Reconcile", &now.message).await;
+    }
+}
+
+/// Warns of changes to Secrets that running applications do not notice.
+async fn report_secrets(events: &EventRecorder, cluster: &PostgresCluster, changes: &Changes) {
+    for secret in &changes.replaced_secrets {
+        let note = format!(
+            "the Secret {secret} was missing, so it was made anew with another password or key; clients must read their Secrets again; if that was a mistake, write your copy of the former values into it"
+        );
+        events.publish(cluster, Severity::Warning, reasons::SECRET_REPLACED, "Create", &note).await;
+    }
+    if let Some(namespace) = &changes.copied_from {
+        let note = format!(
+            "the Secret {} was a copy that led to the namespace {namespace}, and is corrected now; \
+             applications that have read it, or the copied Secret of a role, still use the database there; \
+             stop them until this cluster and its roles are ready",
+            api::names::app_secret(&cluster.name_any())
+        );
+        tracing::warn!(cluster = %cluster.name_any(), note, "copied Secret");
+        events.publish(cluster, Severity::Warning, "SecretCopied", "PutRight", &note).await;
     }
 }
 
