@@ -114,12 +114,17 @@ impl ApplyOutcome {
     fn explain_failures(&mut self) {
         let mut failures = self.duties.main_failure().into_iter().chain(self.duties.failures());
         let refusal = failures.find_map(|(duty, error)| match duty {
-            // The members go on without these, so nothing else would show that the write is forbidden.
-            Duty::Passwords | Duty::Certificates | Duty::DisruptionBudget if error.is_lasting() => {
-                error.refusal().or_else(|| Some((reasons::OBJECT_REFUSED, error.message())))
-            }
             Duty::Renewal => None,
-            _ => error.refusal(),
+            // The proxy has a condition of its own, and the others write nothing that the spec asks for.
+            Duty::Proxy
+            | Duty::StaleRoutes
+            | Duty::StaleProxyRoutes
+            | Duty::DivergedWalNotes
+            | Duty::WalSwitch => error.refusal(),
+            // Nothing else would show that a quota or a policy forbids the write.
+            _ => error
+                .refusal()
+                .or_else(|| error.is_lasting().then(|| (reasons::OBJECT_REFUSED, error.message()))),
         });
         self.refusal = refusal.or(self.refusal.take());
         let of_proxy =

@@ -6,7 +6,7 @@ use api::names;
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::Service, discovery::v1::EndpointSlice};
 use kube::ResourceExt as _;
 use kubernetes::{
-    CallError, Calls, ErrorClass, FieldManager,
+    CallError, Calls, FieldManager,
     delete::Deletion,
     endpoint_slices::{IpFamily, SliceRoute, Slices},
 };
@@ -74,7 +74,7 @@ async fn apply_or_keep_service(
     changes: &mut Changes,
 ) -> Result<Service, ApplyError> {
     let mut error = match applier.apply(cluster, service).await {
-        Err(error) if error.call().is_some_and(|call| call.class() == ErrorClass::Invalid) => error,
+        Err(error) if error.call().is_some() && error.is_lasting() => error,
         outcome => return outcome,
     };
     let Some(there) = applier.get::<Service>(cluster, &service.name_any()).await? else { return Err(error) };
