@@ -187,6 +187,7 @@ fn older_agents_get_no_next() {
     it.set_agent_revision(2);
     it.edit(&request());
     assert_eq!((it.settle().settings.upgrade, it.deleted.len()), (None, 0));
+    it.assert_condition("AgentOutdated", "True", "postgrescluster pg -n shop");
     it.assert_condition("SpecValid", "False", "AgentTooOld");
     it.annotate("restarted-at", "now");
     it.settle();
