@@ -16,11 +16,13 @@ const UNUSED_TIMEOUT: Duration = Duration::from_secs(2);
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
-    let Some(pools) = &proxy.pools else { return };
     loop {
         sleep(SWEEP_INTERVAL).await;
-        let (mut idle, mut used) = (0, 0);
+        // Without pools, this only keeps the names from piling up.
         let reached = proxy.servers.reached_limits.take();
+        let Some(pools) = &proxy.pools else { continue };
+        let mut idle = 0;
+        let mut used = 0;
         pools.by_login.borrow_mut().retain(|(route, _), pool| {
             let has_clients = Rc::strong_count(pool) > 1;
             let is_at_limit = pool.limits.iter().any(|limit| reached.contains(limit));
