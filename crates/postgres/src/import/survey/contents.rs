@@ -40,7 +40,8 @@ pub(crate) struct SourceContents {
     pub(crate) enabled_event_triggers: Vec<String>,
     /// How the entries start, in a table of contents, of the event triggers whose functions are excluded.
     pub(crate) excluded_event_triggers: Vec<String>,
-    unlogged_on_standby: Vec<String>,
+    is_standby: bool,
+    unlogged: Vec<String>,
     /// The foreign servers with a user mapping whose options may be hidden from the importing role.
     hidden_mappings: Vec<String>,
 }
@@ -84,8 +85,9 @@ const CONTENTS: &str = "
            ARRAY(SELECT jsonb_build_array(extname, pg_get_userbyid(extowner)) FROM pg_extension
                   WHERE oid >= 16384 ORDER BY oid) AS extension_owners,
            ARRAY(SELECT nspname || '.' || relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
-                  WHERE pg_is_in_recovery() AND relkind = 'r' AND relpersistence = 'u'
-                    AND n.oid NOT IN (TABLE excluded) ORDER BY 1) AS unlogged_on_standby,
+                  WHERE relkind = 'r' AND relpersistence = 'u'
+                    AND n.oid NOT IN (TABLE excluded) ORDER BY 1) AS unlogged,
+           pg_is_in_recovery() AS is_standby,
            ARRAY(SELECT DISTINCT srvname FROM pg_user_mappings
                   WHERE umoptions IS NULL AND NOT current_setting('is_superuser')::bool ORDER BY 1) AS hidden_mappings";
 
@@ -154,9 +156,23 @@ impl SourceContents {
         if !unloaded.is_empty() {
             obstacles.push(Obstacle::NotPreloaded { database: database(), names: unloaded });
         }
-        if !self.unlogged_on_standby.is_empty() {
-            let tables = self.unlogged_on_standby.clone();
+        if self.is_standby && !self.unlogged.is_empty() {
+            let tables = self.unlogged.clone();
             obstacles.push(Obstacle::UnloggedOnStandby { database: database(), tables });
+        }
+        self.add_notes(name, notes);
+        Ok(())
+    }
+
+    /// Names what is copied from the database `name`, but needs attention afterwards.
+    fn add_notes(&self, name: &str, notes: &mut Vec<String>) {
+        if !self.unlogged.is_empty() {
+            notes.push(format!(
+                "the unlogged tables {} in the database {} are emptied by the next change of primary, as \
+                 when backups are turned on: keep their rows with ALTER TABLE ... SET LOGGED",
+                listed(&self.unlogged),
+                sql_name(name)
+            ));
         }
         if self.has_money {
             notes.push(format!(
@@ -173,7 +189,6 @@ impl SourceContents {
                 sql_name(name)
             ));
         }
-        Ok(())
     }
 }
 

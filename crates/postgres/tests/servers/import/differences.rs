@@ -22,11 +22,13 @@ each_major!(long_an_event_trigger_stays_behind_with_its_schema, async |lab| {
 each_major!(long_the_report_names_other_settings_and_missing_objects, async |lab| {
     let lab = ImportLab::new(&lab).await;
     lab.source.override_setting("timezone = 'Asia/Tokyo'\nsearch_path = 'public, ext'").await;
-    let objects =
-        "CREATE TABLE t (); CREATE PUBLICATION feed FOR TABLE t; CREATE EXTENSION citext VERSION '1.4'";
+    let objects = "CREATE TABLE t (); CREATE PUBLICATION feed FOR TABLE t;
+        CREATE UNLOGGED TABLE cache (); CREATE EXTENSION citext VERSION '1.4'";
     lab.application().await.sql(objects).await;
     let notes = lab.import().await.unwrap().catalog.notes.join("\n");
-    for part in ["Asia/Tokyo", "public, ext", "publication feed", "extension citext: version 1.4"] {
+    for part in
+        ["Asia/Tokyo", "public, ext", "publication feed", "extension citext: version 1.4", "SET LOGGED"]
+    {
         assert!(notes.contains(part), "{part}: {notes}");
     }
 });
