@@ -192,7 +192,7 @@ fn deleted_claims(observed: &ObservedCluster) -> impl Iterator<Item = String> {
     members.filter(|(_, it)| it.claim.as_ref().is_some_and(|claim| claim.terminating)).map(|(pod, _)| {
         format!(
             "{pod} (its claim {} was deleted, so a stop or an eviction destroys that copy of the data; make \
-             sure of another copy, then delete this pod and wait for its clone)",
+             sure that another member has the data, then delete this pod and wait for its clone)",
             api::names::data_claim(pod)
         )
     })
