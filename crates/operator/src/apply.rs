@@ -26,6 +26,7 @@ mod duties;
 mod error;
 mod major_upgrade;
 mod members;
+mod missing_objects;
 mod network_policy;
 mod pools;
 mod proxy;
@@ -43,6 +44,7 @@ mod wal_switch;
 pub use applier::Applier;
 use duties::{Duties, Duty};
 pub use error::ApplyError;
+pub use missing_objects::MissingObjects;
 pub use renewal::renew_certificates;
 
 #[derive(Debug, Default)]
@@ -61,6 +63,7 @@ pub struct ApplyOutcome {
     pub certificates: Option<Box<StoredCertificates>>,
     /// Whether the Secret with the key of the backups has existed, and is gone.
     pub is_backup_key_lost: bool,
+    pub missing_objects: MissingObjects,
     duties: Duties,
 }
 
@@ -209,6 +212,10 @@ pub async fn apply(
         duties
             .run(Duty::Renewal, renew_certificates(calls, &observed.cluster, observed.now, certificates))
             .await;
+    }
+    if observed.has_data() && (desired.is_none() || observed.cluster.spec.paused) {
+        let search = missing_objects::find(calls, observed).map_err(ApplyError::failed_to("read an object"));
+        outcome.missing_objects = outcome.duties.run(Duty::MissingObjects, search).await.unwrap_or_default();
     }
     outcome.explain_failures();
     *outcome

@@ -49,6 +49,8 @@ pub(super) enum Duty {
     Replay,
     /// The renewal of certificates that were not written from the spec.
     Renewal,
+    /// The search for deleted objects, while the spec is refused or paused.
+    MissingObjects,
 }
 
 impl Duty {
@@ -74,6 +76,7 @@ impl Duty {
             | Self::WalSwitch
             | Self::Requests
             | Self::Replay
+            | Self::MissingObjects
             | Self::Renewal => &[],
             // Clients learn of a new authority from the application's Secret.
             Self::Certificates => &[Self::Passwords],

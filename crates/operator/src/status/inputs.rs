@@ -10,7 +10,7 @@ use kubernetes::endpoint_slices::{IpFamily, slice_name};
 
 use super::major_upgrade;
 use crate::{
-    apply::{ApplyError, ApplyOutcome},
+    apply::{ApplyError, ApplyOutcome, MissingObjects},
     build::{
         DesiredCluster,
         certificates::stored::StoredCertificates,
@@ -46,6 +46,7 @@ pub struct StatusInputs<'a> {
     /// The certificates after this reconciliation's writes. They may be newer than the observed ones.
     pub certificates: Box<StoredCertificates>,
     pub is_backup_key_lost: bool,
+    pub missing_objects: MissingObjects,
     /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,
     /// Why an object of the session proxy cannot be written.
@@ -77,6 +78,7 @@ impl<'a> StatusInputs<'a> {
             superuser: None,
             certificates: Box::new(StoredCertificates::of_observed(observed)),
             is_backup_key_lost: false,
+            missing_objects: MissingObjects::default(),
             rotation: None,
             proxy_problem: None,
             resize_obstacle: None,
@@ -112,6 +114,7 @@ impl<'a> StatusInputs<'a> {
                 .clone()
                 .unwrap_or_else(|| Box::new(StoredCertificates::of_observed(observed))),
             is_backup_key_lost: applied.is_backup_key_lost,
+            missing_objects: applied.missing_objects.clone(),
             ..Self::of_observed(observed)
         };
         let refuse = |refusal: &SpecRefusal| match refusal {

@@ -50,6 +50,9 @@ fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
     if inputs.commit_stall().is_some() || !facts.faults.all.is_empty() || failover::lacks_tokens(facts) {
         return Phase::Degraded;
     }
+    if !inputs.missing_objects.names.is_empty() {
+        return Phase::Degraded;
+    }
     match inputs.progress {
         Progress::Rolling(_)
         | Progress::Replacing(_)
@@ -65,6 +68,26 @@ fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
 }
 
 pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
+    let mut condition = ready_by_members(inputs);
+    let missing = &inputs.missing_objects;
+    if missing.names.is_empty() {
+        return condition;
+    }
+    if missing.includes_write_service && condition.reason == reasons::WRITABLE {
+        let message = "the primary runs without its Service";
+        condition = WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message);
+    }
+    let remedy = if inputs.observed.cluster.spec.paused {
+        "remove spec.paused"
+    } else {
+        "correct what SpecValid names"
+    };
+    condition.message =
+        format!("missing until you {remedy}: {}; {}", missing.names.join(", "), condition.message);
+    condition
+}
+
+fn ready_by_members(inputs: &StatusInputs<'_>) -> WantedCondition {
     let without_record = |reason, message: String| match inputs.routed_member() {
         Some(pod) => WantedCondition::unknown(
             types::READY,
