@@ -28,6 +28,7 @@ use crate::{
     ownership::is_owned_by,
 };
 
+mod copies;
 pub mod outdated;
 
 /// How long the operator waits before it asks all members again.
@@ -175,6 +176,9 @@ pub async fn restore_record(
         return Restoration::Failed {
             why: "spec.paused is set, so the operator does not put it back".to_owned(),
         };
+    }
+    if let Err(why) = Box::pin(copies::check_precautions(calls, cluster, observed)).await {
+        return Restoration::Failed { why };
     }
     let (namespace, name) = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let store = RecordStore::new(calls.clone(), &namespace, names::lease(&name));

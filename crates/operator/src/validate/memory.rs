@@ -19,7 +19,7 @@ const BASE: u64 = 64 * MIB;
 /// How many entries at the start of [`parts`] always take memory. Only these are checked against the limit.
 const SURELY_USED: usize = 3;
 
-pub(super) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String, String> {
+pub(crate) fn parameters_as_text(spec: &PostgresClusterSpec) -> BTreeMap<String, String> {
     spec.postgres.parameters.iter().map(|(name, value)| (name.clone(), value.to_string())).collect()
 }
 
