@@ -130,11 +130,14 @@ pub(super) fn renew_certificate(
 ) -> Result<(), AuthorityError> {
     let wait = if is_backup_running(cluster) { MAX_WAIT_FOR_BACKUP } else { SignedDuration::ZERO };
     let due_by = now.saturating_sub(wait).unwrap_or(now);
-    if text(secret, "tls.crt").is_some_and(|pem| !needs_renewal(&pem, due_by)) {
-        return Ok(());
-    }
     let name = cluster.name_any();
     let host = names::service_host(&names::repository(&name), &cluster.namespace().unwrap_or_default());
+    // A Secret that was copied from another namespace names the host there.
+    if text(secret, "tls.crt")
+        .is_some_and(|pem| !needs_renewal(&pem, due_by) && pki::covers_host(&pem, &host))
+    {
+        return Ok(());
+    }
     let authority = Authority::create(&name, now)?;
     let issued = authority.issue(&Leaf::peer(COMMON_NAME, vec![host]), now)?;
     secret.data = Some(bytes([
