@@ -33,6 +33,7 @@ mod proxy;
 mod renewal;
 mod repository;
 mod retained_objects;
+mod service_account;
 mod service_selector;
 mod services;
 mod settings_patch;

@@ -51,7 +51,7 @@ pub(super) async fn apply_or_remove(
     for secret in [client, server, sidecar] {
         applier.apply(cluster, secret).await?;
     }
-    applier.apply(cluster, service_account).await?;
+    super::service_account::apply(applier, cluster, service_account).await?;
     applier.apply(cluster, disruption_budget).await?;
     if let Some(mut deployment) = deployment.clone().map(Box::new) {
         let running = there.deployment.as_ref().filter(|_| !there.pods.is_empty());

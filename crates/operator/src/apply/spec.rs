@@ -19,8 +19,8 @@ use kubernetes::{
 
 use super::{
     Applier, ApplyError, ApplyOutcome, backup_key, common_metadata, dry_run, duties::Duty, major_upgrade,
-    members::write_members, network_policy, proxy, repository, retained_objects, services, storage,
-    wal_switch,
+    members::write_members, network_policy, proxy, repository, retained_objects, service_account, services,
+    storage, wal_switch,
 };
 use crate::{
     admission::advise,
@@ -111,7 +111,7 @@ impl SpecWriter<'_> {
             )
             .await;
         let access = async {
-            applier.apply(cluster, &objects.service_account).await?;
+            service_account::apply(applier, cluster, &objects.service_account).await?;
             applier.apply(cluster, &objects.role).await?;
             applier.apply(cluster, &objects.role_binding).await.map(drop)
         };
