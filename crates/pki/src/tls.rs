@@ -32,7 +32,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime, pem:
 use std::sync::Arc;
 use thiserror::Error;
 
-/// No variant keeps the PEM parser's error. That quotes a line, which is the whole key if line breaks were lost.
+/// No variant keeps the PEM parser's error. That quotes a line, which is the whole key if line breaks were
+/// lost.
 #[derive(Debug, Error)]
 pub enum TlsError {
     #[error("the certificate is not PEM; check its line breaks")]

@@ -97,8 +97,8 @@ impl Parsed {
         self.text.borrow().as_ref().map_or(0, |text| text.len())
     }
 
-    /// Whether the text may have a literal such as `'now'`, which PostgreSQL replaces by the time of the Parse.
-    /// The word counts outside of literals too, because a false match only costs another Parse.
+    /// Whether the text may have a literal such as `'now'`, which PostgreSQL replaces by the time of the
+    /// Parse. The word counts outside of literals too, because a false match only costs another Parse.
     pub(crate) fn may_depend_on_parse_time(&self) -> bool {
         const WORDS: [&[u8]; 4] = [b"now", b"today", b"tomorrow", b"yesterday"];
         let Some(text) = &*self.text.borrow() else { return true };

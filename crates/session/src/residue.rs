@@ -42,7 +42,8 @@ pub(crate) enum Shared {
 }
 
 impl Shared {
-    /// A statement that holds the time of its Parse must not serve a client that prepares the same text later.
+    /// A statement that holds the time of its Parse must not serve a client that prepares the same text
+    /// later.
     pub(crate) fn parsed_again(parsed: &Rc<Parsed>, types: u64, columns: Columns) -> Self {
         if parsed.may_depend_on_parse_time() {
             Self::Of(Rc::downgrade(parsed))

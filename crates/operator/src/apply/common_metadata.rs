@@ -85,7 +85,8 @@ async fn update_slice(
     unless_gone(slice, writes::replace(calls, &EndpointSlice { metadata, ..slice.clone() }).await)
 }
 
-/// Keeps Velero from saving a slice. In a copy of the namespace, it would lead clients to the original's pods.
+/// Keeps Velero from saving a slice. In a copy of the namespace, it would lead clients to the original's
+/// pods.
 pub(super) fn exclude_from_copies(slice: &mut ObjectMeta) {
     let labels = slice.labels.get_or_insert_default();
     labels.entry("velero.io/exclude-from-backup".to_owned()).or_insert_with(|| "true".to_owned());

@@ -1,6 +1,7 @@
 //! Finds the deleted objects that the operator cannot restore, because the spec is refused or paused.
 //!
-//! An EndpointSlice outlives its Service, so the cluster would otherwise look ready while no client can connect.
+//! An EndpointSlice outlives its Service, so the cluster would otherwise look ready while no client can
+//! connect.
 
 use api::{MemberSettings, names};
 use k8s_openapi::api::{

@@ -1,6 +1,7 @@
 //! Applies a ServiceAccount, and keeps the pull Secrets that others have added to it.
 //!
-//! An apply replaces that whole list. OpenShift adds its own entry again at once, so both would write for ever.
+//! An apply replaces that whole list. OpenShift adds its own entry again at once, so both would write for
+//! ever.
 
 use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::ResourceExt as _;

@@ -7,7 +7,8 @@ use kubernetes::FieldManager;
 
 use super::{ObservedCluster, facts::is_bound, pool_id::PoolId};
 
-/// An annotation on the claim of a member that has reported diverged WAL. A member without a node reports nothing.
+/// An annotation on the claim of a member that has reported diverged WAL. A member without a node reports
+/// nothing.
 pub const DIVERGED_WAL_NOTE: &str = "matriarch.dev/diverged-wal";
 
 impl ObservedCluster {

@@ -1,7 +1,7 @@
 //! Keeps a copy of a cluster without a record until its members have the edits that protect the original.
 //!
-//! A user edits a copy's spec and then deletes its Lease. If the edit is refused, the first primary would archive
-//! into the original's directory, or take the rows of its subscriptions.
+//! A user edits a copy's spec and then deletes its Lease. If the edit is refused, the first primary would
+//! archive into the original's directory, or take the rows of its subscriptions.
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,8 @@ use crate::{apply::stale_slices::is_stale, dereference::objects::ObservedObjects
 
 const WORKERS: &str = "max_logical_replication_workers";
 
-/// The error says why the record must wait. A cluster that has made its data itself, or that serves, never waits.
+/// The error says why the record must wait. A cluster that has made its data itself, or that serves, never
+/// waits.
 pub(super) async fn check_precautions(
     calls: &Calls,
     cluster: &PostgresCluster,

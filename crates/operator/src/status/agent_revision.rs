@@ -49,7 +49,8 @@ pub(super) fn find_ignored(cluster: &PostgresCluster, choices: &Choices) -> Opti
 
 pub(super) fn how_to_replace(cluster: &PostgresCluster) -> String {
     format!(
-        "replace the members: kubectl annotate postgrescluster {} -n {} {}=\"$(date -u +%FT%TZ)\" --overwrite",
+        "replace the members: kubectl annotate postgrescluster {} -n {} {}=\"$(date -u +%FT%TZ)\" \
+         --overwrite",
         cluster.name_any(),
         cluster.namespace().unwrap_or_default(),
         names::labels::RESTARTED_AT

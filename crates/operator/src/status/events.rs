@@ -106,7 +106,8 @@ pub(super) async fn send_events(
 async fn report_secrets(events: &EventRecorder, cluster: &PostgresCluster, changes: &Changes) {
     for secret in &changes.replaced_secrets {
         let note = format!(
-            "the Secret {secret} was missing, so it was made anew with another password or key; clients must read their Secrets again; if that was a mistake, write your copy of the former values into it"
+            "the Secret {secret} was missing, so it was made anew with another password or key; clients must \
+             read their Secrets again; if that was a mistake, write your copy of the former values into it"
         );
         events.publish(cluster, Severity::Warning, reasons::SECRET_REPLACED, "Create", &note).await;
     }

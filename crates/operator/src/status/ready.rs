@@ -113,7 +113,11 @@ fn ready_by_members(inputs: &StatusInputs<'_>) -> WantedCondition {
             let (lease, namespace) =
                 (api::names::lease(&cluster.name_any()), cluster.namespace().unwrap_or_default());
             let message = format!(
-                "the record (Lease) is not usable: {why}; it was edited, or restored by a tool such as Velero; run `kubectl delete lease {lease} -n {namespace}`, and the operator restores it from the members; in a copy of a cluster, first give each backup repository another prefix, turn off its subscriptions, and stop the copied applications until it is ready, because they may use the original; see docs/backup.md#copies-and-snapshots-of-a-cluster"
+                "the record (Lease) is not usable: {why}; it was edited, or restored by a tool such as \
+                 Velero; run `kubectl delete lease {lease} -n {namespace}`, and the operator restores it \
+                 from the members; in a copy of a cluster, first give each backup repository another prefix, \
+                 turn off its subscriptions, and stop the copied applications until it is ready, because \
+                 they may use the original; see docs/backup.md#copies-and-snapshots-of-a-cluster"
             );
             lost(message)
         }

@@ -13,7 +13,11 @@ pub(in crate::status) fn amend(inputs: &StatusInputs<'_>, conditions: &mut Vec<W
     let secret = api::names::backup_key_secret(&inputs.observed.facts.cluster);
     let namespace = inputs.observed.cluster.metadata.namespace.as_deref().unwrap_or_default();
     let message = format!(
-        "the Secret {secret} is gone; backups wait, because no other key opens the existing ones; put your copy back: kubectl create secret generic {secret} -n {namespace} --from-file=passphrase=FILE; without a copy, read the key from the primary's pod before that pod is replaced, see docs/backup.md#a-lost-key; to begin anew, give each repository another prefix and create the Secret with a new passphrase, which gives up all existing backups"
+        "the Secret {secret} is gone; backups wait, because no other key opens the existing ones; put your \
+         copy back: kubectl create secret generic {secret} -n {namespace} --from-file=passphrase=FILE; \
+         without a copy, read the key from the primary's pod before that pod is replaced, see \
+         docs/backup.md#a-lost-key; to begin anew, give each repository another prefix and create the Secret \
+         with a new passphrase, which gives up all existing backups"
     );
     conditions.retain(|condition| condition.type_ != types::BACKUP_HEALTHY);
     conditions.push(WantedCondition::new(types::BACKUP_HEALTHY, false, reasons::BACKUP_KEY_LOST, message));

@@ -68,7 +68,8 @@ impl UpgradeWatch {
                 "{name} cannot go to PostgreSQL {to} yet; remove these obstacles and repeat the command, or pass --cancel"
             )),
             (UpgradeStep::Blocked, Goal::Upgrade) => Progress::Doubtful(format!(
-                "{name} goes to PostgreSQL {to} by itself once these obstacles are gone, unless you run `kubectl matriarch upgrade {name} -n {} --cancel`",
+                "{name} goes to PostgreSQL {to} by itself once these obstacles are gone, unless you run \
+                 `kubectl matriarch upgrade {name} -n {} --cancel`",
                 cluster.namespace().unwrap_or_default()
             )),
             (UpgradeStep::Checked, Goal::Check) => {
