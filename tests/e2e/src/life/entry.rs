@@ -74,9 +74,11 @@ pub(crate) enum Sign {
 pub(crate) struct NeverDrawn {
     pub(crate) these: &'static [&'static str],
     pub(crate) those: &'static [&'static str],
+    #[allow(dead_code, reason = "only people and a unit test read it")]
     pub(crate) excuse: Excuse,
 }
 
+#[allow(dead_code, reason = "only people and a unit test read it, and at best no fault is known")]
 pub(crate) enum Excuse {
     /// A unit test checks that this page below `docs` has the sentence.
     Manual { page: &'static str, sentence: &'static str },

@@ -21,8 +21,6 @@ pub(crate) struct Expected {
     pub(crate) stores: Vec<ObjectStore>,
     /// Each name has a PostgresRole, and a PostgresDatabase that the role owns.
     pub(crate) databases: Vec<String>,
-    /// Whether a server outside the cluster subscribes to the clients' rows.
-    pub(crate) has_subscriber: bool,
     /// The merge patch for the spec that takes the last edit back, if that is possible.
     pub(crate) undo: Option<Value>,
     pub(crate) losses: Vec<RowLoss>,

@@ -183,7 +183,11 @@ impl Life<'_> {
         match (answer.code, answer.stderr.lines().last()) {
             (Some(0 | 3), _) => Ok(Effect::Taken),
             (Some(1), Some(reason)) => Ok(Effect::Refused(reason.to_owned())),
-            _ => bail!("{arguments:?} has neither succeeded nor given a reason: {answer:?}"),
+            _ => bail!(
+                "{arguments:?} has neither succeeded nor given a reason:\n{}\n{}",
+                answer.stdout,
+                answer.stderr
+            ),
         }
     }
 }

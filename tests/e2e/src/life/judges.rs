@@ -97,7 +97,10 @@ fn note_losses(life: &Life<'_>) {
             life.clients.may_lose(loss.period);
         }
     }
-    if life.expected().round.allowed.contains(&Allowance::LostSlot) {
+    let round = life.expected().round;
+    // The manual gives a slot up in a failover to a standby that lacks it, as a new clone does at first.
+    let may_elect_new_clone = round.has_fault && round.allowed.contains(&Allowance::Clone);
+    if may_elect_new_clone || round.allowed.contains(&Allowance::LostSlot) {
         life.clients.expect_lost_slot();
     }
 }

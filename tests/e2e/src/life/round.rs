@@ -112,9 +112,11 @@ async fn is_shown(life: &Life<'_>, sign: Sign, before: &ClusterSnapshot) -> Resu
 async fn is_settled(life: &Life<'_>) -> Result<bool> {
     let cluster = life.world.api::<PostgresCluster>(&life.cluster().namespace).get(CLUSTER).await?;
     let generation = cluster.metadata.generation;
-    Ok(cluster.status.unwrap_or_default().conditions.iter().any(|it| {
-        it.type_ == types::PROGRESSING
-            && it.reason == reasons::SETTLED
-            && it.observed_generation == generation
-    }))
+    let status = cluster.status.unwrap_or_default();
+    Ok(status.phase == Some(api::Phase::Healthy)
+        && status.conditions.iter().any(|it| {
+            it.type_ == types::PROGRESSING
+                && it.reason == reasons::SETTLED
+                && it.observed_generation == generation
+        }))
 }

@@ -38,8 +38,7 @@ pub(crate) fn draw_first_state(dice: &mut Dice, has_partner: bool) -> Expected {
         let raised = json!({"min_wal_size": "256MB", "max_wal_size": "512MB"});
         merge(&mut spec["postgres"]["parameters"], &raised);
     }
-    let has_subscriber = dice.one_in(3);
-    if has_subscriber {
+    if dice.one_in(3) {
         spec["logicalReplication"] = json!({"enabled": true});
     }
     let repositories: &[&str] = if dice.one_in(3) || has_partner { &["main", "second"] } else { &["main"] };
@@ -52,7 +51,6 @@ pub(crate) fn draw_first_state(dice: &mut Dice, has_partner: bool) -> Expected {
         sites: vec![ExpectedSite { namespace: String::new(), manifest }],
         stores: repositories.iter().map(store).collect(),
         databases: (0..dice.below(3)).map(|number| format!("shop{number}")).collect(),
-        has_subscriber,
         ..Expected::default()
     };
     if has_partner {

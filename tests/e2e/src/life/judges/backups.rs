@@ -124,7 +124,7 @@ pub(super) async fn ensure_restorable(
     let seen = wait_for(&format!("{name} is restored to {time}"), async || {
         let seen = copy.snapshot(world).await?;
         let Some(lack) = seen.deficiency(1) else { return Ok(Finding::Reached(seen)) };
-        let conditions = [types::SPEC_VALID, types::READY].map(|type_| seen.condition(type_));
+        let conditions = [types::SPEC_VALID, types::READY].map(|type_| Some(&seen.condition(type_)?.message));
         Ok(Finding::pending(&lack, format!("{lack}; {conditions:?}")))
     })
     .await?;

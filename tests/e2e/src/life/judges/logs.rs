@@ -112,12 +112,17 @@ impl ContainerLog {
             let Some(time) = time.filter(|time| Some(*time) > known_until) else { continue };
             writeln!(file, "{line}")?;
             self.copied_until = Some(time);
-            if Timestamp::now().duration_since(time) < RECENT {
+            if Timestamp::now().duration_since(time) < RECENT && !reports_slot_copy(&line) {
                 *counts.borrow_mut().entry(self.pod_uid.clone()).or_default() += 1;
             }
         }
         Ok(())
     }
+}
+
+/// PostgreSQL may log each update of a logical slot's copy, as `docs/reference/logical-slots.md` says.
+fn reports_slot_copy(line: &str) -> bool {
+    line.contains(r#""backend":"slotsync worker""#) && line.contains("logical decoding")
 }
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {

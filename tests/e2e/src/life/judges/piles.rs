@@ -27,10 +27,10 @@ use crate::world::E2eWorld;
 
 /// The bound of each figure that [`MEASURE`] prints. Slots are bounded by the number of members.
 const MEMBER_BOUNDS: [(&str, usize); 8] = [
-    ("agent_descriptors", 128),
-    ("agent_heap_kib", 64 << 10),
+    ("agent_descriptors", 64),
+    ("agent_heap_kib", 32 << 10),
     ("processes", 64),
-    ("files_beside_data", 200),
+    ("files_beside_data", 100),
     ("entries_in_data", 50),
     ("logical_slots", 1),
     ("other_files_in_wal", 64),
