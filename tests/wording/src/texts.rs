@@ -78,3 +78,20 @@ fn messages_in_the_source() {
     ];
     assert_plain(literals::messages_below(Path::new("../../crates")), &known);
 }
+
+/// Users follow advice word for word, also on a server that is in production.
+#[test]
+fn harmful_advice_names_its_harm() {
+    let messages: Vec<_> = literals::messages_below(Path::new("../../crates"));
+    for (advice, warning) in [
+        ("drop its slot", "loses"),
+        ("`DROP EXTENSION", "destroys"),
+        ("keeps that right", "if no application uses"),
+    ] {
+        let advising: Vec<_> = messages.iter().filter(|(_, text)| text.contains(advice)).collect();
+        assert!(!advising.is_empty(), "no text has {advice:?}");
+        for (origin, text) in advising {
+            assert!(text.contains(warning), "{origin} lacks {warning:?}: {text}");
+        }
+    }
+}

@@ -57,12 +57,16 @@ pub(super) fn of_roll_out(
 
 pub(super) fn of_slots(observed: &ObservedCluster, cluster: &ValidatedCluster) -> Option<UpgradeObstacle> {
     cluster.upgrade_endangers_slots.then(|| {
-        let Some(slots) = name_slots(observed.cluster.logical_slots().iter().filter(|it| it.lost.is_none())) else {
-            let message = "the leader has not reported its logical slots yet; if this lasts, see status.members";
+        let Some(slots) = name_slots(observed.cluster.logical_slots().iter().filter(|it| it.lost.is_none()))
+        else {
+            let message =
+                "the leader has not reported its logical slots yet; if this lasts, see status.members";
             return UpgradeObstacle::new(Code::Member, message);
         };
         let message = format!(
-            "before PostgreSQL 17, neither an upgrade nor the switchover of its check keeps {slots}; let each consumer catch up, drop its slot, and create that again afterwards"
+            "before PostgreSQL 17, neither an upgrade nor the switchover of its check keeps {slots}; \
+             let each consumer catch up, drop its slot, and create that again afterwards, which loses the \
+             changes in between; so stop writes for that time, or let the consumer copy its tables again"
         );
         UpgradeObstacle::new(Code::LogicalReplication, message)
     })

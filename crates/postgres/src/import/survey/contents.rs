@@ -137,7 +137,12 @@ impl SourceContents {
         }
         let removal = |names: &[String]| {
             if target < Major(17) {
-                return format!("run `DROP EXTENSION {}` there", sql_names(names));
+                return format!(
+                    "write version: 17 or later and name them in bootstrap.import.excludeExtensions; \
+                     `DROP EXTENSION {}` on the source helps too, but destroys the rows of their tables, \
+                     and ends their work there",
+                    sql_names(names)
+                );
             }
             format!("add `excludeExtensions: {}` to bootstrap.import", yaml_list(names))
         };

@@ -108,10 +108,17 @@ impl fmt::Display for Unreadable {
             UnreadableKind::RowSecurity => "tables with row security",
             UnreadableKind::LargeObjects => "large objects",
         };
+        // A member of a table's owner passes its policies too.
+        let danger = if self.kind == UnreadableKind::RowSecurity || self.membership_helps {
+            ", which at once lets its sessions get past row security"
+        } else {
+            ""
+        };
         write!(
             f,
             "{} may not read {} of the {objects} in the database {}, such as {}: name a role that may in \
-             bootstrap.import.user, or run `{}` there as an administrator; the role keeps that right in the copy",
+             bootstrap.import.user, or a new one for the import alone. Only if no application uses the \
+             present role, run `{}` there as an administrator{danger}; the role keeps that right in the copy",
             sql_name(&self.user),
             self.count,
             sql_name(&self.database),

@@ -16,7 +16,8 @@ use crate::backups::reading::source::{self, SUBDIRECTORY};
 
 /// A restore that names its directory waits this long to learn whether there is a later one.
 const LATER_TIMEOUT: Duration = Duration::from_secs(60);
-const NOT_KNOWN: &str = "the cluster is not created until the repository shows whether it has backups of it";
+const NOT_KNOWN: &str = "the cluster is not created until the repository shows whether it has backups \
+    of it (with a new bucket or prefix, it begins without its earlier data)";
 
 pub(super) struct Selection {
     pub(super) uid: String,
