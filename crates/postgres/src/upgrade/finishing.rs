@@ -67,8 +67,10 @@ pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
 
 async fn finish_database(layout: &Layout, database: &str) -> Result<Finished, UpgradeError> {
     let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
-    let tables = texts(&session, "list the tables", ALL_TABLES, &[]).await?;
-    let failed = analyse(&session, LAST_STAGE, &tables).await?;
+    let failed = match list_tables(&session, "list the tables", ALL_TABLES).await? {
+        Some(tables) => analyse(&session, LAST_STAGE, &tables).await?,
+        None => vec!["* (a name is not UTF-8)".to_owned()],
+    };
     Ok(Finished {
         outdated_extensions: texts(&session, "list outdated extensions", OUTDATED_EXTENSIONS, &[]).await?,
         unanalysed: failed.iter().map(|table| format!("{database}.{table}")).collect(),
@@ -98,7 +100,21 @@ async fn analyse_in_stages(layout: &Layout, databases: &[String]) -> Result<(), 
 
 async fn list_without_statistics(layout: &Layout, database: &str) -> Result<Vec<String>, UpgradeError> {
     let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
-    Ok(texts(&session, "list the tables without statistics", WITHOUT_STATISTICS, &[]).await?)
+    Ok(list_tables(&session, "list the tables without statistics", WITHOUT_STATISTICS)
+        .await?
+        .unwrap_or_default())
+}
+
+/// Returns `None` if a name is not UTF-8, as `SQL_ASCII` allows. That must not hold up the other databases.
+async fn list_tables(
+    session: &Session,
+    what: &'static str,
+    query: &'static str,
+) -> Result<Option<Vec<String>>, UpgradeError> {
+    match texts(session, what, query, &[]).await {
+        Err(error) if error.code() == Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE) => Ok(None),
+        listed => Ok(Some(listed?)),
+    }
 }
 
 /// Returns the tables that failed. One team's broken index expression must not hold up the others.
