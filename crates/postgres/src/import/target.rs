@@ -35,6 +35,7 @@ const RESTORE_OPTIONS: &[(&str, &str)] = &[
     ("log_min_messages", "fatal"),
     ("log_min_error_statement", "panic"),
     ("pg_stat_statements.track", "none"),
+    ("pg_stat_monitor.pgsm_track", "none"),
     ("client_connection_check_interval", "1000"),
 ];
 

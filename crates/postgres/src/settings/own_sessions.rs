@@ -56,6 +56,7 @@ const NO_LOGGING: Table = &[
     ("pgaudit.log", "none"),
     ("pgaudit.role", ""),
     ("pg_stat_statements.track", "none"),
+    ("pg_stat_monitor.pgsm_track", "none"),
 ];
 
 /// An older server refuses a login with one of these.

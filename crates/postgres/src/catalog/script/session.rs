@@ -23,7 +23,7 @@ use crate::settings::SUPERUSER;
 use crate::settings::own_sessions::SessionSettings;
 use crate::steps::{self, StepKind};
 
-/// The last four settings keep statements and their errors out of `pg_stat_statements` and the server's log.
+/// The last five settings keep statements and their errors out of the statistics and the server's log.
 /// This also covers what `auto_explain` logs, and what the postmaster logs when a backend crashes.
 const OPTIONS: &[(&str, &str)] = &[
     ("standard_conforming_strings", "on"),
@@ -32,6 +32,7 @@ const OPTIONS: &[(&str, &str)] = &[
     ("log_statement", "none"),
     ("track_activities", "off"),
     ("pg_stat_statements.track", "none"),
+    ("pg_stat_monitor.pgsm_track", "none"),
 ];
 
 #[derive(Debug, thiserror::Error)]
