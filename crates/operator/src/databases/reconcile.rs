@@ -77,6 +77,7 @@ pub async fn reconcile_resources(
     name: &str,
     from: &BTreeSet<String>,
 ) -> Result<Option<Action>, Error> {
+    let _only_round = context.round_locks.of(namespace, name).lock_owned().await;
     let mut round = Round { context, namespace, cluster: name, failures: Failures::default() };
     let Some(cluster) = context.calls.get::<PostgresCluster>(namespace, name).await? else {
         Box::pin(round.report_missing_cluster(from)).await?;
