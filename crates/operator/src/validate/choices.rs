@@ -204,6 +204,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
     let ObservedCluster { cluster, objects, .. } = observed;
     let settings = objects.member_settings();
     let in_settings = settings.as_ref().map(|settings| settings.version);
+    let oldest_agent = settings.as_ref().map_or(AgentRevision::FIRST, |settings| settings.oldest_agent);
     let in_status = || Some(cluster.status.as_ref()?.pinned.as_ref()?.version);
     let note = observed.volume_note();
     let noted = note.as_ref().and_then(|note| note.version);
@@ -222,13 +223,13 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
     Choices {
         version,
         image: image_of(&pod.containers, names::CONTAINER).filter(|_| cluster.spec.image.is_none()),
-        // The operator knows the revision of its own agent image only. Assume the first for other images.
+        // The operator knows the revision of its own agent image only. Others are at least the oldest.
         agent_revision: if agent_image.as_ref().is_none_or(|image| *image == defaults.agent_image) {
             AgentRevision::CURRENT
         } else {
-            AgentRevision::FIRST
+            oldest_agent
         },
-        former_agent_revision: is_rolling.then_some(AgentRevision::FIRST),
+        former_agent_revision: is_rolling.then_some(oldest_agent),
         agent_image: agent_image.unwrap_or_else(|| defaults.agent_image.clone()),
         assigned_user: note.map_or(is_user_assigned, |note| note.assigned_user),
         superuser_login: earlier_login(observed).unwrap_or(SuperuserLogin::Local),

@@ -106,6 +106,16 @@ fn members_learn_of_a_new_revision_only_when_no_older_agent_can_come_back() {
 }
 
 #[test]
+fn the_settings_tell_the_revision_if_the_stored_choices_are_lost() {
+    let cluster = with_spec("  logicalReplication: {enabled: true}");
+    let (before, _) = reconcile(&cluster, &running(4));
+    let settings = Some(config_map::settings(&before, &plain_settings(&before)).unwrap());
+    let (after, _) = reconcile(&cluster, &ObservedObjects { templates: None, settings, ..running(4) });
+    assert_eq!(after.choices.agent_image, OLD_IMAGE);
+    assert_eq!(plain_settings(&after).oldest_agent, AgentRevision(4));
+}
+
+#[test]
 fn logical_replication_replaces_older_members_and_applies_afterwards() {
     let (kept, status) = reconcile(&with_spec("  logicalReplication: {enabled: false}"), &running(2));
     assert_eq!(kept.choices.agent_image, OLD_IMAGE);
