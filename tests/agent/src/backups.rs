@@ -5,6 +5,7 @@ mod failover;
 mod fixture;
 mod identity;
 mod lag;
+mod last_wal;
 mod lifecycle;
 mod parallel;
 mod past;
@@ -24,7 +25,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 28] = [
+const TESTS: [(&str, Test); 30] = [
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
@@ -46,6 +47,8 @@ const TESTS: [(&str, Test); 28] = [
     ("chain-logical-slot", |it| Box::pin(chain::logical_slot_is_blocked(it))),
     ("chain-before-import", |it| Box::pin(chain::backups_come_before_an_import(it))),
     ("chain-missing-module", |it| Box::pin(chain::missing_module_is_reported(it))),
+    ("last-wal-at-deletion", |it| Box::pin(last_wal::is_not_left_to_a_deleted_standby(it))),
+    ("last-wal-before-first-check", |it| Box::pin(last_wal::reaches_an_unchecked_repository(it))),
     ("chain-doubts", |it| Box::pin(chain::doubts_are_not_none(it))),
     ("past-restore-before-failover", |it| Box::pin(past::restore_before_a_failover_is_backed_up(it))),
     ("past-discarded-wal", |it| Box::pin(past::discarded_wal_is_a_gap(it))),
@@ -55,7 +58,7 @@ const TESTS: [(&str, Test); 28] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 14] = [
+const LONG: [&str; 16] = [
     "full-backup-is-lost",
     "secret-without-api-server",
     "secret-deleted-before-stop",
@@ -68,6 +71,8 @@ const LONG: [&str; 14] = [
     "chain-logical-slot",
     "window-after-failover",
     "chain-doubts",
+    "last-wal-at-deletion",
+    "last-wal-before-first-check",
     "chain-missing-module",
     "store-without-tls",
 ];

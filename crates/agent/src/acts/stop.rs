@@ -92,6 +92,7 @@ pub(crate) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::
 
 async fn stop_fast(context: &Context) -> anyhow::Result<()> {
     let began = clock::now();
+    let is_deleted = Box::pin(FinalPush::prepare(&context.backups)).await;
     let session = prepare_stop(context).await;
     // Proxies hold their clients from here on, so this comes after everything slow.
     let _holding = context.proxies.hold_transactions().await;
@@ -105,7 +106,7 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
             None
         }
     };
-    let (asked, final_push) = (clock::now(), FinalPush::plan(&context.backups));
+    let (asked, final_push) = (clock::now(), FinalPush::plan(&context.backups, is_deleted));
     // The agent must notice at once that PostgreSQL is stopping. In a switchover, the standbys seal as soon
     // as their streams end. If the leader still saw itself as serving, it would mistake those seals for an
     // attempt to replace it. It would then raise its epoch, and the switchover would start over.

@@ -11,11 +11,12 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use api::settings::ClusterIdentity;
-use api::{LastStop, PostgresClusterStatus, WalSwitch};
+use api::{LastStop, PostgresCluster, PostgresClusterStatus, WalSwitch};
 use futures::future::join_all;
 use ha::{Epoch, Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
+use kube::core::PartialObjectMeta;
 use kubernetes::FieldManager;
 use postgres::command::controldata::ClusterState;
 use tokio::time::timeout;
@@ -32,6 +33,10 @@ use crate::routes::apply_status;
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
 /// The same for the report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a slow API server may delay a switchover with the question whether the cluster is being deleted.
+const QUESTION_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the stop waits for a new leader's first check of its repositories.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) struct FinalPush {
     destinations: Vec<Arc<Destination>>,
@@ -42,12 +47,33 @@ pub(crate) struct FinalPush {
 }
 
 impl FinalPush {
+    /// Call this before [`Self::plan`], while PostgreSQL serves. Returns whether the cluster is known to be
+    /// deleted. A peer is then no successor, even if its own pod does not terminate yet.
+    pub(crate) async fn prepare(context: &BackupContext) -> bool {
+        let is_pushing = matches!(*context.archiving.duty.borrow(), Duty::Push { .. });
+        let is_terminating = *context.server.postmaster.terminating().borrow();
+        if !is_pushing || !is_terminating {
+            return false;
+        }
+        let config = &context.config;
+        let question = context
+            .calls
+            .get_status::<PartialObjectMeta<PostgresCluster>>(&config.namespace, &config.cluster);
+        let is_deleted = matches!(
+            timeout(QUESTION_TIMEOUT, question).await,
+            Ok(Ok(cluster)) if cluster.metadata.deletion_timestamp.is_some()
+        );
+        if is_deleted || !has_successor(context) {
+            let _ = timeout(CONNECT_TIMEOUT, await_first_checks(context)).await;
+        }
+        is_deleted
+    }
+
     /// Call this before PostgreSQL stops, while the member still leads. Returns `None` unless this member
-    /// archives WAL, its pod is terminating, and every peer is terminating, absent or passive.
-    pub(crate) fn plan(context: &BackupContext) -> Option<Self> {
+    /// archives WAL, its pod is terminating, and no peer will take over.
+    pub(crate) fn plan(context: &BackupContext, is_deleted: bool) -> Option<Self> {
         let Duty::Push { epoch, timeline } = *context.archiving.duty.borrow() else { return None };
-        let (peers, now) = (context.channel.heard(), clock::now());
-        let is_last = !peers.values().any(|peer| may_succeed(peer, now));
+        let is_last = is_deleted || !has_successor(context);
         let all = context.archiving.destinations.borrow().clone();
         let (destinations, failing) = all.into_iter().partition(|destination| destination.is_connected());
         (is_last && *context.server.postmaster.terminating().borrow()).then_some(Self {
@@ -102,5 +128,19 @@ impl FinalPush {
             return false;
         }
         gaps::open_gap(&context.archiving, destination).is_none()
+    }
+}
+
+fn has_successor(context: &BackupContext) -> bool {
+    let now = clock::now();
+    context.channel.heard().values().any(|peer| may_succeed(peer, now))
+}
+
+/// A repository gets no WAL before it is checked, and that check needs a running server.
+async fn await_first_checks(context: &BackupContext) {
+    let destinations = context.archiving.destinations.borrow().clone();
+    for destination in destinations {
+        let mut connected = destination.connected.subscribe();
+        let _ = connected.wait_for(Option::is_some).await;
     }
 }
