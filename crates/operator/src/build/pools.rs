@@ -30,6 +30,7 @@ use crate::{
 };
 
 pub(super) mod good_settings;
+mod served_image;
 
 #[derive(Clone, Debug)]
 pub struct DesiredPool {
@@ -53,7 +54,9 @@ impl PoolTemplates {
             let wanted = pod::template(cluster, &cluster.default_pool());
             let pool = facts.default_pool();
             let recovered = template::recover_memory(observed, &pool, &wanted);
-            template::decide_template(facts, &pool, wanted, recovered.as_ref().unwrap_or(&memory))
+            let mut memory = recovered.unwrap_or_else(|| memory.clone());
+            served_image::keep(observed, &wanted, &mut memory);
+            template::decide_template(facts, &pool, wanted, &memory)
         });
         let named =
             facts.pools.iter().filter_map(|it| Some((it.id.clone(), decide_named(observed, cluster, it)?)));
@@ -171,14 +174,17 @@ fn decide_named(
 ) -> Option<ActiveTemplate> {
     let in_force = observed.objects.stateful_set_of(&pool.id);
     let in_force = in_force.map(|set| template::keep(set.spec.template.clone(), TemplateMemory::default()));
-    let memory = observed.objects.pool_memory(&pool.id, pool.role);
+    let memory = served_image::usable_memory(observed, pool);
     if (pool.is_leaving() || observed.keeps_old_template(pool)) && in_force.is_some() {
         in_force
     } else if cluster.pod_template_refusal.is_some() {
         template::keep_last_good(&memory).or(in_force)
     } else {
         let wanted = pod::template(cluster, &values_of(cluster, pool));
-        let memory = template::recover_memory(observed, pool, &wanted).unwrap_or(memory);
+        let mut memory = template::recover_memory(observed, pool, &wanted).unwrap_or(memory);
+        if !pool.is_passive() {
+            served_image::keep(observed, &wanted, &mut memory);
+        }
         Some(template::decide_template(&observed.facts, pool, wanted, &memory))
     }
 }

@@ -160,11 +160,11 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
         limits: Some(pod::quantities(&[("cpu", "1"), ("memory", "256Mi")])),
         claims: None,
     };
-    // The primary is replaced last, and needs the same pgBackRest. So a new image comes only after all members
-    // were ready with it, and never if it is rolled back.
-    let proved = observed.objects.last_good_pod().as_ref().and_then(agent_image_of);
+    // This pod has no standby and no rollback, so it gets a change only after all members were ready with it.
+    let proved = observed.objects.last_good_pod();
+    let member = proved.or_else(|| pod::template(cluster, &cluster.default_pool()).spec).unwrap_or_default();
     let of_members = pod::install_container(cluster, &cluster.default_pool());
-    let image = proved.or_else(|| of_members.image.clone());
+    let image = agent_image_of(&member).or_else(|| of_members.image.clone());
     let install = Container { image, resources: Some(resources), ..of_members };
     let server = Container {
         name: "pgbackrest".to_owned(),
@@ -192,7 +192,6 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
     let secret =
         Some(SecretVolumeSource { secret_name, default_mode: Some(0o440), ..SecretVolumeSource::default() });
     let certificate = Volume { name: VOLUME_TLS.to_owned(), secret, ..Volume::default() };
-    let member = pod::template(cluster, &cluster.default_pool()).spec.unwrap_or_default();
     PodSpec {
         // The service account only provides the pull secrets. Its token is not mounted.
         service_account_name: member.service_account_name,

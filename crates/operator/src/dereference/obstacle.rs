@@ -103,6 +103,17 @@ impl PodObstacle {
     }
 }
 
+/// Whether a registry has answered that this pod cannot have its agent's image. An unknown host is no
+/// answer, because DNS may only be down.
+pub(crate) fn is_agent_image_refused(pod: &Pod) -> bool {
+    let install = containers(pod).find(|it| it.name == names::INSTALL_CONTAINER);
+    let Some(waiting) = install.and_then(|it| it.state.as_ref()?.waiting.as_ref()) else { return false };
+    let message = waiting.message.as_deref().unwrap_or_default().to_lowercase();
+    matches!(waiting.reason.as_deref(), Some("ErrImagePull" | "ImagePullBackOff"))
+        && !message.contains("no such host")
+        && NO_SUCH_IMAGE.iter().any(|words| message.contains(words))
+}
+
 /// Whether the pod is scheduled, but at most its init containers have run.
 pub fn is_starting(pod: &Pod) -> bool {
     let is_assigned = pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_some());

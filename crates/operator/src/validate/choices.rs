@@ -19,7 +19,8 @@ use super::{
 use crate::{
     config::Defaults,
     dereference::{
-        ObservedCluster, choices::Choices, facts::template_hash, major_upgrade::ALL_CHECKS, pool_id::PoolId,
+        ObservedCluster, choices::Choices, facts::template_hash, major_upgrade::ALL_CHECKS,
+        obstacle::is_agent_image_refused, pool_id::PoolId,
     },
 };
 
@@ -37,6 +38,8 @@ pub struct EarlierChoices {
     pub image_before_edit: Option<String>,
     /// The image with which all members were last ready, or else the StatefulSet's.
     pub working_image: Option<String>,
+    /// Whether a member stays down because the chosen agent image can no longer be pulled.
+    pub is_agent_lost: bool,
 }
 
 impl EarlierChoices {
@@ -94,6 +97,7 @@ impl EarlierChoices {
         let of_import =
             of_import.filter(|it| cluster.spec.version.is_none_or(|version| version == it.version));
         Self {
+            is_agent_lost: choices.as_ref().is_some_and(|it| is_agent_lost(observed, &it.agent_image)),
             choices: choices.or(of_import),
             update: allowed_update(observed),
             is_login_forgotten,
@@ -103,6 +107,14 @@ impl EarlierChoices {
     }
 }
 
+/// A passive member does not count, because it is no reason to replace the primary.
+fn is_agent_lost(observed: &ObservedCluster, image: &str) -> bool {
+    let held_up = observed.facts.members.iter().filter(|(_, member)| member.obstacle.is_some());
+    held_up.filter_map(|(name, _)| observed.objects.pod(name)).any(|pod| {
+        is_agent_image_refused(pod) && pod.spec.as_ref().and_then(agent_image_of).as_deref() == Some(image)
+    })
+}
+
 /// Returns the choices and the PostgreSQL image to run. Values in the spec take precedence. The major version
 /// changes only by an upgrade, and earlier images are kept until an update is allowed.
 pub fn choose(
@@ -110,7 +122,7 @@ pub fn choose(
     earlier: &EarlierChoices,
     defaults: &Defaults,
 ) -> Result<(Choices, String), SpecRefusal> {
-    let EarlierChoices { update, image_before_edit, .. } = earlier;
+    let EarlierChoices { update, image_before_edit, is_agent_lost, .. } = earlier;
     let earlier = &major_upgrade::with_target(&cluster.spec, earlier, defaults)?;
     let upgrade = earlier.as_ref().and_then(|earlier| earlier.upgrade.clone());
     let stored_image = earlier.as_ref().and_then(|earlier| earlier.image_despite(&cluster.spec));
@@ -147,7 +159,9 @@ pub fn choose(
         ignored.iter().all(|(_, policy)| *policy != OlderMembers::Replaced)
             && (!is_image_edited || earlier.agent_revision.supports(Capability::Collations))
     };
-    let is_kept = |earlier: &Choices| *update != ImageUpdate::All && earlier.image == image && fits(earlier);
+    let is_kept = |earlier: &Choices| {
+        !is_agent_lost && *update != ImageUpdate::All && earlier.image == image && fits(earlier)
+    };
     // A new agent would replace the proxies, which carry the sessions through a major upgrade.
     let is_upgrading = |earlier: &Choices| {
         let needed = if earlier.pending_upgrade().is_some() { ALL_CHECKS } else { Capability::MajorUpgrade };

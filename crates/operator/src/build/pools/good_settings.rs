@@ -69,6 +69,10 @@ pub(in crate::build) fn hold_back(
             good.withhold(&mut members.settings.postgres, in_force, wanted);
         }
         good = Some(GoodSettings::of(&members.settings.postgres));
+    } else if let Some(good) = &mut good
+        && active.memory.last_good.as_ref().and_then(image) == image(&active.template)
+    {
+        good.libraries.clone_from(&members.settings.postgres.shared_preload_libraries);
     }
     if let Some(text) = good.and_then(|it| serde_json::to_string(&it).ok()) {
         members.templates.data.get_or_insert_default().insert(KEY.to_owned(), text);
@@ -77,4 +81,8 @@ pub(in crate::build) fn hold_back(
 
 fn postgres_container(template: &PodTemplateSpec) -> Option<&Container> {
     template.spec.as_ref()?.containers.iter().find(|it| it.name == names::CONTAINER)
+}
+
+fn image(template: &PodTemplateSpec) -> Option<&String> {
+    postgres_container(template)?.image.as_ref()
 }

@@ -219,3 +219,19 @@ fn the_pod_of_a_backup_volume_moves_only_after_the_members() {
         model.settle();
     }
 }
+
+#[test]
+fn a_stopped_pool_never_returns_to_an_image_that_the_data_has_left() {
+    const IMAGE: &str = "registry.test/other:17";
+    let pools = |instances: u32| json!([{"name": "rep", "role": "reporting", "instances": instances}]);
+    let mut model = Model::with_pools(&pools(1));
+    for edit in [json!({"pools": pools(0)}), json!({"image": IMAGE})] {
+        model.edit(&edit);
+        model.settle();
+    }
+    model.edit(&json!({"pools": pools(1)}));
+    model.break_pod("pg--rep-0", crashing());
+    model.settle();
+    let pod = json!(model.objects.pod("pg--rep-0").unwrap());
+    assert_eq!(pod["spec"]["containers"][0]["image"], IMAGE);
+}
