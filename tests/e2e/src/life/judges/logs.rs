@@ -112,7 +112,10 @@ impl ContainerLog {
             let Some(time) = time.filter(|time| Some(*time) > known_until) else { continue };
             writeln!(file, "{line}")?;
             self.copied_until = Some(time);
-            if Timestamp::now().duration_since(time) < RECENT && !reports_slot_copy(&line) {
+            if Timestamp::now().duration_since(time) < RECENT
+                && !reports_slot_copy(&line)
+                && !reports_hang_up(&line)
+            {
                 *counts.borrow_mut().entry(self.pod_uid.clone()).or_default() += 1;
             }
         }
@@ -123,6 +126,11 @@ impl ContainerLog {
 /// PostgreSQL may log each update of a logical slot's copy, as `docs/reference/logical-slots.md` says.
 fn reports_slot_copy(line: &str) -> bool {
     line.contains(r#""backend":"slotsync worker""#) && line.contains("logical decoding")
+}
+
+/// The test client closes each new connection without a goodbye, for which PostgreSQL logs two lines.
+fn reports_hang_up(line: &str) -> bool {
+    line.contains(r#""application_name":"matriarch-client""#) && line.contains(r#""sqlstate":"08"#)
 }
 
 fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
