@@ -58,6 +58,24 @@ fn s6_a_standby_whose_wal_is_removed_is_cloned_anew() {
 }
 
 #[test]
+fn a_copy_that_returns_after_its_wal_was_removed_keeps_what_has_diverged() {
+    for (end, diverged) in [(40, false), (50, true)] {
+        let mut record =
+            Record { epoch: Epoch(2), timeline: Timeline(2), fork_lsn: Some(Lsn(40)), ..record() };
+        record.electorates = vec![electorate(0, &[1], 1)];
+        record.remember_term(Some(Timeline(1)));
+        let mut view = view(2, record, not_streaming(end, Some(end), None));
+        let leads = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..sent_by(0) };
+        hear(&mut view, Announcement { rewind_source: true, wal_begins: Some(Lsn(80)), ..leads });
+        let mut late = Lagging { view, memory: Memory::default() };
+        assert_eq!(late.decide().actions, [STOP_FAST]);
+        late.view.postgres = stopped();
+        let clone = ServerAction::Reclone { from: upstream(0, 2), diverged };
+        assert_eq!(late.decide().actions, [Action::Server(clone)]);
+    }
+}
+
+#[test]
 fn s9_a_listed_standby_clones_only_after_the_answer_to_this_request() {
     let clones = |listed: &[u64], answered: Option<Instant>| {
         let mut lagging = Lagging::new(listed, stopped());

@@ -4,7 +4,7 @@ use kube::ResourceExt as _;
 use kubernetes::nodes::{NodeFacts, NodeLookup, VolumeHost};
 use serde_json::json;
 
-use super::{Model, NOW, dead, without_node};
+use super::{Model, NOW, crashing, dead, without_node};
 use crate::common::parse;
 
 const CLAIM: &str = "pgdata-pg-2";
@@ -58,4 +58,17 @@ fn a_deleted_claim_of_a_running_member_is_reported() {
     it.objects.claims[0].metadata.deletion_timestamp = parse(json!(NOW));
     it.step();
     it.assert_condition("Degraded", "True", "pgdata-pg-0");
+}
+
+#[test]
+fn a_correction_does_not_delete_a_failing_pod_whose_claim_is_being_deleted() {
+    for is_claim_deleted in [false, true] {
+        let mut it = Model::with_pools(&json!([]));
+        it.objects.claims[0].metadata.deletion_timestamp = is_claim_deleted.then(|| parse(json!(NOW)));
+        it.break_pod("pg-0", crashing());
+        it.edit(&json!({"resources": {"limits": {"memory": "4Gi"}}}));
+        it.step();
+        it.step();
+        assert_eq!(it.deleted.is_empty(), is_claim_deleted, "{:?}", it.deleted);
+    }
 }

@@ -1,9 +1,12 @@
 //! Runs every command of `docs/pools.md` unchanged, and checks what its text promises.
 
 use anyhow::{Result, ensure};
+use api::PostgresCluster;
+use kube::ResourceExt as _;
+use serde_json::json;
 
 use super::{REPORTING, SHADOW, SPARE, claim_uid, ensure_answer, wait_for_answer, wait_until_removed, whole};
-use crate::cluster::HANG_LIMIT;
+use crate::cluster::{Cluster, HANG_LIMIT};
 use crate::faults::Fault;
 use crate::scenarios::failover::run_fault_on;
 use crate::steps::{connect_verified, leader_time, sql};
@@ -43,8 +46,10 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     sql(world, &cluster, "DROP TABLE orders").await?;
     ensure_answer(world, &cluster, SHADOW, "SELECT to_regclass('orders') IS NULL", "t").await?;
     manual.run(home, "replay-shadow=hold").await?;
+    ensure_flux_keeps_the_hold(world, &cluster).await?;
     run_fault_on(world, &cluster, Fault::Postmaster, 4).await?;
     manual.run(home, "replay.until").await?;
+    ensure_flux_keeps_the_hold(world, &cluster).await?;
     manual.run(home, "pg_dump").await?;
     let rows = "SET ROLE app; SELECT count(*) FROM orders";
     ensure!(sql(world, &cluster, rows).await? == "1000", "rows are missing");
@@ -62,5 +67,15 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     }
     manual.run(home, "delete pvc").await?;
     ensure!(manual.unread.is_empty(), "no step runs these blocks: {:?}", manual.unread);
+    Ok(())
+}
+
+/// Flux removes the fields of each manager whose name begins with `kubectl`.
+async fn ensure_flux_keeps_the_hold(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+    let object = world.api::<PostgresCluster>(&cluster.namespace).get(&cluster.name).await?;
+    let mut entries = object.managed_fields().iter();
+    let owner = entries.find(|entry| json!(entry.fields_v1).to_string().contains("replay-shadow"));
+    let manager = owner.and_then(|entry| entry.manager.as_deref());
+    ensure!(manager.is_some_and(|name| !name.starts_with("kubectl")), "the hold belongs to {manager:?}");
     Ok(())
 }
