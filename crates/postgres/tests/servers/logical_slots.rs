@@ -8,6 +8,8 @@ use postgres::replication::logical_slots::files::{needs_level_logical, remove_lo
 use postgres::replication::logical_slots::lost::{block_lost_slots, store_names};
 use postgres::replication::logical_slots::survey;
 use postgres::replication::logical_slots::sync::make_failover_slot;
+use postgres::replication::subscriptions::list_subscriptions;
+use postgres::settings::parameters::lowered_synchronous_commit;
 use postgres::settings::{SlotFailover, WalLevel};
 
 use crate::common::{PgMember, ShutdownMode, TIMEOUT, TestQueries, each_major, wait_until};
@@ -65,4 +67,27 @@ each_major!(a_logical_slot_is_halted_and_blocked_once_lost, async |lab| {
     remove_logical_slots(&one.layout).await.unwrap();
     one.settings.protocol.wal_level = WalLevel::Replica;
     one.start_primary().await;
+});
+
+each_major!(a_name_that_is_not_utf8_hides_no_slot_or_subscription, async |lab| {
+    const SUBSCRIBE: &str = "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)";
+    const RENAME: &str = r"DO $$ BEGIN
+        EXECUTE format('ALTER DATABASE renamed RENAME TO %I', repeat(E'caf\xe9', 15));
+    END $$";
+    let mut one = PgMember::new(&lab, 1);
+    one.settings.user = one.settings.user.clone().with_decoding();
+    (one.settings.protocol.wal_level, one.settings.protocol.names) = (WalLevel::Logical, Names::Alone);
+    one.initialize().await;
+    one.sql("CREATE DATABASE bytes TEMPLATE template0 LOCALE 'C' ENCODING SQL_ASCII").await;
+    one.sql("CREATE DATABASE renamed").await;
+    for statement in [MAKE, SUBSCRIBE] {
+        one.session_in("renamed").await.sql(statement).await;
+    }
+    one.session_in("bytes").await.sql(RENAME).await;
+
+    let session = one.session().await;
+    let slots = survey(&session, &lab.binaries).await.unwrap().inventory.slots;
+    assert!(slots[0].database.starts_with(r"caf\xe9"), "{slots:?}");
+    assert_eq!(list_subscriptions(&session).await.unwrap().len(), 1);
+    assert_eq!(lowered_synchronous_commit(&session).await.unwrap().len(), 1);
 });

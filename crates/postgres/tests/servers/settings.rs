@@ -59,6 +59,32 @@ each_major!(a_value_that_postgres_rejects_is_found_before_it_reaches_a_server, a
     assert!(!found.in_access_rules);
 });
 
+each_major!(a_value_that_would_fail_only_the_next_start_or_stream_is_found, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    let two_segments = (2 * one.control().await.segment.bytes()) >> 20;
+    let too_small = format!("{}kB", (two_segments - 1) << 10);
+    let modules: String =
+        one.session().await.get("SELECT setting FROM pg_config WHERE name = 'PKGLIBDIR'").await;
+    for (name, value, works) in [
+        ("min_wal_size", too_small.as_str(), false),
+        ("max_wal_size", &too_small, false),
+        ("min_wal_size", &two_segments.to_string(), true),
+        ("dynamic_library_path", "/opt/modules", false),
+        ("dynamic_library_path", ":/opt/modules", false),
+        ("dynamic_library_path", "modules:$libdir", false),
+        ("dynamic_library_path", "", false),
+        ("dynamic_library_path", "/opt/modules:$libdir/plugins:$libdir/", true),
+        ("dynamic_library_path", &modules, true),
+    ] {
+        let candidate = user_parameters(&[(name, value)], &[]);
+        let problems =
+            parameters::validate(&lab.binaries, &one.layout, &candidate, ValidationExtent::File, TIMEOUT);
+        let problems = problems.await.unwrap();
+        assert_eq!(problems.is_empty(), works, "{name} = {value}: {problems:?}");
+        assert!(problems.iter().all(|problem| problem.contains(name)), "{problems:?}");
+    }
+});
+
 each_major!(the_log_is_read_back_and_cannot_be_forged, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     let forged = "SELECT 1/0 AS \"x\npg|1|1|1|checkpointer|00000|PANIC:  forged\"";

@@ -237,15 +237,19 @@ pub(super) async fn missing_module_is_reported(cluster: &BackedUpCluster) -> any
     fs::copy(format!("{modules}/pg_trgm.so"), module.with_extension("so"))?;
     let sql = format!(
         "CREATE EXTENSION citext SCHEMA public;
-         CREATE FUNCTION public.show_trgm(text) RETURNS text[] LANGUAGE c AS '{}'",
+         CREATE FUNCTION public.show_trgm(text) RETURNS text[] LANGUAGE c AS '{}';
+         CREATE EXTENSION pg_stat_statements SCHEMA public;
+         CREATE FUNCTION public.audit() RETURNS int RETURN 1;
+         UPDATE pg_proc SET probin = '$libdir/pgaudit' WHERE proname = 'audit'",
         module.display()
     );
-    Session::open_database(layout, "app", LONG_TIMEOUT).await?.batch("use two modules", &sql).await?;
+    Session::open_database(layout, "app", LONG_TIMEOUT).await?.batch("use modules", &sql).await?;
     cluster.archive_all("pg-0").await?;
     it.lose("second")?;
     cluster.change_settings(&json!({"restore": {"skipVerification": false}}));
     it.live("0,1").await?;
     let restored = &cluster.status()["restored"];
-    ensure!(restored["missingModules"] == json!(module), "{restored}");
+    // The copy preloads nothing, which pgaudit needs. Without pg_stat_statements only its view fails.
+    ensure!(restored["missingModules"] == format!("{}, pgaudit", module.display()), "{restored}");
     Ok(())
 }

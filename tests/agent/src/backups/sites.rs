@@ -38,6 +38,7 @@ pub(super) fn trials() -> impl Iterator<Item = Trial> {
         long_test("site-removed", TWO_STORES, departure::only_the_successor_leaves),
         long_test("disaster", TWO_MEMBERS, disaster::old_site_returns),
         long_test("promote-gap", TWO_MEMBERS, catch_up::promotion_crosses_a_gap),
+        long_test("promote-without-secret", SMALLEST, catch_up::promotion_needs_no_secret),
         long_test("promote-crash", SMALLEST, catch_up::exchange_survives_a_crash_without_stores),
         long_test("promote-short", SMALLEST, catch_up::failed_restore_promotes_the_kept_copy),
         long_test("promote-skip", SMALLEST, catch_up::restore_is_withdrawn_and_skipped),

@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::fixture::{PromoteFlags, Sites, TestSite, execute, query};
 use super::shared_store::SharedStore;
+use crate::backups::store::SECRET;
 use crate::objects::LONG_TIMEOUT;
 use crate::test_cluster::until;
 
@@ -92,6 +93,20 @@ pub(super) async fn promotion_crosses_a_gap(sites: &Sites) -> Result<()> {
     west.start();
     expect_takeover(west, "1 2 3", "Complete").await?;
     west.expect(NOTES, "1 2 3").await
+}
+
+/// The site has followed without the Secret, so its promotion must not take the store for silent.
+pub(super) async fn promotion_needs_no_secret(sites: &Sites) -> Result<()> {
+    let Sites { east, west, stores, .. } = sites;
+    start(sites).await?;
+    west.api.remove_unwatched("secrets", SECRET);
+    archive_note(east, stores, 2).await?;
+    east.kill();
+    west.request_promotion(FORCED);
+    expect_takeover(west, "1 2", "Complete").await?;
+    let promotion = &west.status()["site"]["promotion"];
+    ensure!(!promotion.to_string().contains("without an answer"), "{promotion}");
+    Ok(())
 }
 
 pub(super) async fn exchange_survives_a_crash_without_stores(sites: &Sites) -> Result<()> {
