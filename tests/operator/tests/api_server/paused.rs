@@ -65,3 +65,21 @@ async fn a_pause_reaches_the_members_beside_a_refused_spec() {
         .await;
     }
 }
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn no_member_stays_aside_for_a_step_that_a_refused_spec_holds_back() {
+    let (world, operator, _agents) = settled_cluster("aside-refused", minimal_spec(), 500).await;
+    // The operator has asked a standby to leave, and the next edit comes before it deletes that pod.
+    operator.kill();
+    let mut settings = member_settings(&world).await.unwrap();
+    settings.handover_away.insert("pg-2".to_owned());
+    let change = json!({"data": {names::SETTINGS_KEY: settings.to_json().unwrap()}});
+    world.merge(&world::CONFIG_MAP, &names::settings("pg"), &change).await;
+    world.edit("pg", json!({"postgres": {"hba": ["hostssl all all scram-sha-256"]}})).await;
+    let _operator = TestOperator::start(&world).await;
+    wait::until("the standby may return", async || {
+        member_settings(&world).await.filter(|it| it.handover_away.is_empty()).map(drop).ok_or("unchanged")
+    })
+    .await;
+}

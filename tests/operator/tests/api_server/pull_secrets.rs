@@ -14,13 +14,13 @@ use crate::world::{OperatorWorld, SERVICE_ACCOUNT};
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn foreign_pull_secrets_stay_and_ours_can_be_withdrawn() {
     let world = OperatorWorld::new("pull-secrets").await;
-    let start = async |secret: &str| {
+    let start = async |secrets: &[&str]| {
         let mut defaults = defaults();
-        defaults.platform.image_pull_secrets = vec![secret.to_owned()];
+        defaults.platform.image_pull_secrets = secrets.iter().map(|it| (*it).to_owned()).collect();
         TestOperator::start_with(&world, defaults, None).await
     };
     let listed = async || world.get(&SERVICE_ACCOUNT, "pg-member").await.unwrap()["imagePullSecrets"].clone();
-    let operator = start("old").await;
+    let operator = start(&["old"]).await;
     let _agents = FakeAgents::start(&world, "pg");
     world.create("pg", spec_with_instances(1)).await;
     world.wait_until_healthy("pg").await;
@@ -30,10 +30,17 @@ async fn foreign_pull_secrets_stay_and_ours_can_be_withdrawn() {
     assert_eq!(listed().await, both);
 
     operator.kill();
-    let _operator = start("new").await;
+    let operator = start(&["new"]).await;
     wait::until("the new list", async || {
         let list = listed().await;
         if list == json!([{"name": "foreign"}, {"name": "new"}]) { Ok(()) } else { Err(list) }
     })
     .await;
+
+    operator.kill();
+    let operator = start(&[]).await;
+    world.edit("pg", json!({"instances": 2})).await;
+    world.wait_until_healthy("pg").await;
+    operator.wait_until_quiet(Duration::from_secs(2)).await;
+    assert_eq!(listed().await, json!([{"name": "foreign"}]));
 }

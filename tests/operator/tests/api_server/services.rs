@@ -82,3 +82,22 @@ async fn a_forbidden_service_change_is_reported_and_holds_back_no_member() {
     world.wait_for_condition("pg", "SpecValid", "False", &["pg-pgwrite", "exceeded quota"]).await;
     world.wait_for_object(&POD, "pg-1").await;
 }
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn a_service_that_a_finalizer_keeps_is_reported_and_holds_back_no_member() {
+    let (world, _operator, _agents) = healthy_cluster("service-finalizer", spec_with_instances(1)).await;
+    let set_finalizers = async |service: &str, finalizers: &[&str]| {
+        world.merge(&SERVICE, service, &json!({"metadata": {"finalizers": finalizers}})).await;
+    };
+    for (service, instances) in [("pg-pgread".to_owned(), 2), (api::names::headless_service("pg"), 3)] {
+        set_finalizers(&service, &["example.test/protection"]).await;
+        world.delete(&SERVICE, &service).await;
+        world.edit("pg", json!({"instances": instances})).await;
+        world.wait_for_condition("pg", "SpecValid", "False", &[&service, "example.test/protection"]).await;
+        world.wait_for_object(&POD, &api::names::pod("pg", instances - 1)).await;
+        set_finalizers(&service, &[]).await;
+        world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
+        world.wait_for_object(&SERVICE, &service).await;
+    }
+}

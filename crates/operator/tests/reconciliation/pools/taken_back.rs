@@ -1,6 +1,7 @@
 //! Tests changes of the pods that a user or the operator takes back.
 
 use operator::dereference::pool_id::PoolId;
+use operator::dereference::references::{PodRequirement, Reference};
 use operator::validate::image_update::{ImageUpdate, allowed_update};
 use serde_json::{Value, json};
 
@@ -140,6 +141,23 @@ fn buffers_do_not_grow_without_the_memory_that_came_with_them() {
 }
 
 #[test]
+fn a_pod_that_waits_for_more_memory_does_not_restart_with_the_new_parameters() {
+    for (memory, restarts) in [("2Gi", true), ("4Gi", false)] {
+        let mut model = Model::with_pools(&json!([]));
+        model.edit(&json!({"resources": {"limits": {"memory": "2Gi"}}}));
+        model.settle();
+        let secret = PodRequirement { object: Reference::Secret("ldap".into()), key: None };
+        model.objects.references.missing.insert(secret);
+        let container = json!({"name": "postgres", "envFrom": [{"secretRef": {"name": "ldap"}}]});
+        model.edit(&json!({"podTemplate": {"spec": {"containers": [container]}},
+            "resources": {"limits": {"memory": memory}}}));
+        model.settle();
+        model.cluster.status.as_mut().unwrap().members[0].pending_restart = Some(true);
+        assert_eq!(!model.step().plan.instructions.restart.is_empty(), restarts, "{memory}");
+    }
+}
+
+#[test]
 fn no_pod_is_replaced_while_its_successor_would_lack_the_hba_secret() {
     let mut model = Model::with_pools(&json!([]));
     model.edit(&json!({"postgres": {"hbaSecret": {"name": "ldap"}}}));
@@ -192,6 +210,30 @@ fn a_rollback_keeps_the_image_with_which_the_primary_has_served() {
         assert_eq!(container["image"], IMAGE);
         assert_ne!(container["resources"]["requests"]["cpu"], "7");
     }
+}
+
+#[test]
+fn a_rollback_keeps_the_served_image_although_a_webhook_renames_it() {
+    const IMAGE: &str = "registry.test/vector:17";
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"image": IMAGE, "resources": {"requests": {"cpu": "7"}}}));
+    let step = |model: &mut Model| {
+        for pod in &mut model.objects.pods {
+            let image = pod.spec.as_mut().unwrap().containers[0].image.as_mut().unwrap();
+            *image = image.replace("registry.test", "mirror.test");
+        }
+        model.step();
+    };
+    for _ in 0..20 {
+        if model.deleted.len() < 3 {
+            step(&mut model);
+        }
+    }
+    model.break_pod("pg-0", crashing());
+    step(&mut model);
+    model.broken.clear();
+    assert!(model.settle().halted.is_some());
+    assert_eq!(json!(model.objects.pod("pg-0"))["spec"]["containers"][0]["image"], IMAGE);
 }
 
 #[test]
