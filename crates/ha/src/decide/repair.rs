@@ -109,9 +109,11 @@ pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby
     let Some(begins) = leader_wal_begins(ctx) else { return false };
     let known = standby.end.map(|end| end.lsn).or(standby.received.max(standby.replayed));
     let Some(needs) = known.filter(|at| *at < begins) else { return false };
-    if standby.end.is_some() {
+    if let Some(end) = standby.end {
         ctx.because(Reason::WalRemoved { needs, begins });
-        replace_copy(ctx, false);
+        // A former primary that returns late may hold the only copy of its last commits.
+        let diverged = relation(ctx.record(), end) != Relation::InLine;
+        replace_copy(ctx, diverged);
         return true;
     }
     // The WAL files may hold more than was replayed. Seal first, because sealing finds the end of the log.
