@@ -1,4 +1,4 @@
-//! Keeps a working pod whose deletion would do harm. Every step of a plan passes through here (decision 115).
+//! Keeps a pod whose deletion would do harm. Every step of a plan passes through here (decision 115).
 //!
 //! The guard also stops what prepares a deletion, so that no member switches over or leaves the electorate in vain.
 
@@ -28,19 +28,27 @@ pub(super) fn guarded_pod<'a>(facts: &ClusterFacts, step: &'a Disruption) -> Opt
 }
 
 fn find_objection(facts: &ClusterFacts, targets: &Targets, step: &Disruption) -> Option<Disruption> {
-    let pod = guarded_pod(facts, step)?.clone();
-    let member = facts.member(&pod)?;
-    // Kubernetes keeps a deleted claim only as long as its pod exists (S6). A reclone is meant to give it up.
-    if member.claim.as_ref().is_some_and(|claim| claim.terminating) && !matches!(step, Disruption::Reclone(_))
-    {
-        let claim = names::data_claim(&pod);
-        let why = format!(
-            "the claim {claim} is being deleted and its copy of the data would go with the pod; make sure of another copy, then delete the pod yourself"
-        );
-        return Some(Disruption::Keep(HeldMember { pod, why }));
+    if let Some(held) = holder_of_deleted_claim(facts, step) {
+        return Some(Disruption::Keep(held));
     }
-    let why = successor_obstacle(facts, targets, &member.pool)?;
+    let pod = guarded_pod(facts, step)?.clone();
+    let why = successor_obstacle(facts, targets, &facts.member(&pod)?.pool)?;
     Some(Disruption::AwaitSuccessor(HeldMember { pod, why }))
+}
+
+/// Kubernetes keeps a deleted claim only as long as its pod exists, whether or not that pod works (S6).
+fn holder_of_deleted_claim(facts: &ClusterFacts, step: &Disruption) -> Option<HeldMember> {
+    let pod = match step {
+        // A reclone is meant to give the claim up.
+        Disruption::Reclone(_) => return None,
+        Disruption::Repair(deletion) => &deletion.pod,
+        _ => guarded_pod(facts, step)?,
+    };
+    let claim = names::data_claim(pod);
+    let why = format!(
+        "the claim {claim} is being deleted and its copy of the data would go with the pod; make sure of another copy, then delete the pod yourself"
+    );
+    facts.member(pod)?.claim.as_ref()?.terminating.then(|| HeldMember { pod: pod.clone(), why })
 }
 
 /// Says why a new pod of this pool could not start or admit its clients, if that is known.
