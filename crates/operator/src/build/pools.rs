@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     dereference::{
-        ObservedCluster,
+        ObservedCluster, pod_spec,
         pool_facts::{PoolFacts, PoolState},
         pool_id::PoolId,
         references::PodRequirement,
@@ -102,6 +102,7 @@ impl PoolTemplates {
             hash: active.hash.clone(),
             given_up: active.memory.given_up.as_ref().map(|given_up| given_up.hash.clone()),
             requirements: PodRequirement::all_of(&active.template),
+            memory_limit: active.template.spec.as_ref().and_then(pod_spec::memory_limit),
         };
         Targets(self.iter().map(|(id, active)| (id.clone(), target(active))).collect())
     }

@@ -26,7 +26,7 @@ use super::{
     major_upgrade::ObservedUpgrade,
     objects::ObservedObjects,
     obstacle::{self, PodObstacle},
-    older_messages,
+    older_messages, pod_spec,
     pool_facts::{self, PoolFacts},
     pool_id::PoolId,
     references::PodRequirement,
@@ -124,6 +124,8 @@ pub struct MemberFacts {
     pub unscheduled: bool,
     pub claim: Option<ClaimFacts>,
     pub keeps_diverged_wal: bool,
+    /// In bytes. `None` if the container `postgres` has no limit.
+    pub memory_limit: Option<u64>,
     /// Whether changed parameters need a restart, according to the cluster's status. `None` if the member has
     /// not yet reported on the current spec, for example while it restarts.
     pub pending_restart: Option<bool>,
@@ -560,6 +562,7 @@ fn member_facts(
                 unscheduled: is_unscheduled(pod),
                 claim: claim_facts(observed, &pool, &seen.name),
                 keeps_diverged_wal: claim.is_some_and(|it| claims::keeps_diverged_wal(it, cluster, ready)),
+                memory_limit: pod.spec.as_ref().and_then(pod_spec::memory_limit),
                 pool,
                 pending_restart: pending,
             };

@@ -4,7 +4,11 @@
 
 use api::names;
 
-use super::{actions::HeldMember, disruption::Disruption, targets::Targets};
+use super::{
+    actions::{HeldMember, Progress},
+    disruption::Disruption,
+    targets::Targets,
+};
 use crate::dereference::{facts::ClusterFacts, pool_id::PoolId};
 
 /// Turns each step that must not run into one that keeps the pod.
@@ -28,6 +32,12 @@ pub(super) fn guarded_pod<'a>(facts: &ClusterFacts, step: &'a Disruption) -> Opt
 }
 
 fn find_objection(facts: &ClusterFacts, targets: &Targets, step: &Disruption) -> Option<Disruption> {
+    if let Some(pod) = step.restarting()
+        && targets.awaits_more_memory(facts.member(pod)?)
+    {
+        let why = format!("{pod} does not restart for changed parameters before its new pod has more memory");
+        return Some(Disruption::Wait(Progress::Restarting(why)));
+    }
     if let Some(held) = holder_of_deleted_claim(facts, step) {
         return Some(Disruption::Keep(held));
     }

@@ -13,6 +13,8 @@ pub struct Target {
     /// The hash of a template that was rolled back.
     pub given_up: Option<String>,
     pub requirements: BTreeSet<PodRequirement>,
+    /// In bytes. `None` if the container `postgres` has no limit.
+    pub memory_limit: Option<u64>,
 }
 
 impl Targets {
@@ -22,12 +24,20 @@ impl Targets {
             hash: hash.to_owned(),
             given_up: given_up.map(str::to_owned),
             requirements: BTreeSet::new(),
+            memory_limit: None,
         };
         Self([(PoolId::Default, target)].into())
     }
 
     pub fn is_outdated(&self, member: &MemberFacts) -> bool {
         self.0.get(&member.pool).is_some_and(|target| member.hash.as_ref() != Some(&target.hash))
+    }
+
+    /// The spec's parameters were checked only against the new limit, so they may not fit into this pod.
+    pub fn awaits_more_memory(&self, member: &MemberFacts) -> bool {
+        let wanted = self.0.get(&member.pool).and_then(|target| target.memory_limit);
+        self.is_outdated(member)
+            && member.memory_limit.is_some_and(|limit| limit < wanted.unwrap_or(u64::MAX))
     }
 
     pub fn is_given_up(&self, member: &MemberFacts) -> bool {
