@@ -18,6 +18,7 @@ use kubernetes::{
 };
 
 use super::{
+    facts::template_hash,
     pool_facts::role_of,
     pool_id::PoolId,
     pool_objects::PoolObjects,
@@ -101,6 +102,16 @@ impl ObservedObjects {
             PoolId::Default => self.stateful_set.as_ref(),
             PoolId::Named(_) => self.pools.stateful_sets.get(pool),
         }
+    }
+
+    /// The spec that the operator has asked for, because a webhook may have renamed the images of the pod.
+    /// Only for a pod of an earlier template is it the pod's own.
+    pub fn declared_spec<'a>(&'a self, pod: &'a Pod) -> Option<&'a PodSpec> {
+        let hash = template_hash(Some(&pod.metadata));
+        let sets = self.stateful_set.iter().chain(self.pools.stateful_sets.values());
+        let mut templates = sets.map(|set| &set.spec.template);
+        let own = templates.find(|it| hash.is_some() && template_hash(it.metadata.as_ref()) == hash);
+        own.map_or(&pod.spec, |template| &template.spec).as_ref()
     }
 
     pub fn pods_of(&self, cluster: &str, pool: &PoolId) -> impl Iterator<Item = &Pod> {

@@ -77,7 +77,10 @@ impl EarlierChoices {
             let mut in_pools =
                 observed.facts.pools.iter().flat_map(|it| objects.pods_of(&observed.facts.cluster, &it.id));
             let is_behind = in_pools.any(|pod| {
-                pod.spec.as_ref().and_then(agent_image_of).is_some_and(|image| image != choices.agent_image)
+                objects
+                    .declared_spec(pod)
+                    .and_then(agent_image_of)
+                    .is_some_and(|image| image != choices.agent_image)
             });
             let of_pools = choices.former_agent_revision.filter(|_| is_behind);
             choices.former_agent_revision = (proved != choices.agent_image).then_some(former).or(of_pools);
@@ -111,7 +114,8 @@ impl EarlierChoices {
 fn is_agent_lost(observed: &ObservedCluster, image: &str) -> bool {
     let held_up = observed.facts.members.iter().filter(|(_, member)| member.obstacle.is_some());
     held_up.filter_map(|(name, _)| observed.objects.pod(name)).any(|pod| {
-        is_agent_image_refused(pod) && pod.spec.as_ref().and_then(agent_image_of).as_deref() == Some(image)
+        is_agent_image_refused(pod)
+            && observed.objects.declared_spec(pod).and_then(agent_image_of).as_deref() == Some(image)
     })
 }
 

@@ -45,7 +45,7 @@ pub(super) fn usable_memory(observed: &ObservedCluster, pool: &PoolFacts) -> Tem
 fn served_image(observed: &ObservedCluster) -> Option<String> {
     let ObservedCluster { cluster, facts, objects, .. } = observed;
     let leader = facts.leadership.leader().filter(|_| facts.leadership.accepts_writes())?;
-    let image = image_of(&objects.pod(leader)?.spec.as_ref()?.containers, CONTAINER)?;
+    let image = image_of(&objects.declared_spec(objects.pod(leader)?)?.containers, CONTAINER)?;
     let is_users_choice = cluster.spec.image.is_some()
         || image_in_pod_template(cluster).is_some()
         || cluster.spec.update.accept_collation_change_of.as_ref() == Some(&image);

@@ -52,7 +52,10 @@ impl Standing {
             (observed.facts.missing_in_any_pool().is_empty(), !observed.facts.missing_members().is_empty());
         let wanted = image_in_pod_template(&observed.cluster).unwrap_or_else(|| place.image.clone());
         for pod in &observed.objects.pods {
-            let image = pod.spec.as_ref().and_then(|pod| image_of(&pod.containers, names::CONTAINER));
+            let image = observed
+                .objects
+                .declared_spec(pod)
+                .and_then(|pod| image_of(&pod.containers, names::CONTAINER));
             let is_new = image.as_ref() == Some(&wanted);
             let is_ready = observed.facts.member(&pod.name_any()).is_some_and(MemberFacts::is_pod_ready);
             are_all_ready &= is_new && is_ready;
