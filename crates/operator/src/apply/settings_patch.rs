@@ -18,11 +18,10 @@ use crate::{dereference::ObservedCluster, ownership::is_owned_by, site, writes::
 pub(super) async fn update_requests(calls: &Calls, observed: &ObservedCluster) -> Result<(), ApplyError> {
     let action = "update the requests in the members' settings";
     edit(calls, &observed.cluster, action, |settings| {
-        if settings.paused && !observed.cluster.spec.paused {
-            // These were ordered before the pause, and their reasons may be gone.
-            settings.restart.clear();
-            settings.handover_away.clear();
-        }
+        // No pod is replaced now, so a standby would stay out of the electorate in vain. The next plan
+        // orders these steps again if their reasons remain.
+        settings.restart.clear();
+        settings.handover_away.clear();
         settings.paused = observed.cluster.spec.paused;
         settings.switchover = None;
         settings.promote = None;
