@@ -24,10 +24,12 @@ pub(super) async fn apply(
 
 fn merge_pull_secrets(mut account: ServiceAccount, there: ServiceAccount) -> ServiceAccount {
     let own = account.image_pull_secrets.clone().unwrap_or_default();
-    let former = there.annotations().get(OWN_PULL_SECRETS).cloned().unwrap_or_default();
-    if own.is_empty() && former.is_empty() {
+    let former = there.annotations().get(OWN_PULL_SECRETS).cloned();
+    // Once the operator has applied the list, an apply without it would remove the others' entries too.
+    if own.is_empty() && former.is_none() {
         return account;
     }
+    let former = former.unwrap_or_default();
     let names: Vec<&str> = own.iter().map(|it| it.name.as_str()).collect();
     account.annotations_mut().insert(OWN_PULL_SECRETS.to_owned(), names.join(","));
     let mut all = there.image_pull_secrets.unwrap_or_default();
