@@ -83,6 +83,9 @@ impl Applier {
     }
 }
 
+/// Kubernetes removes these finalizers by itself. Any other may wait for a controller that is gone.
+const PASSING_FINALIZERS: [&str; 3] = ["orphan", "foregroundDeletion", "kubernetes.io/pvc-protection"];
+
 fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), ApplyError> {
     let (kind, name) = (K::kind(&()).into_owned(), there.name_any());
     let other = there
@@ -91,9 +94,14 @@ fn check_owner<K: Object>(cluster: &ValidatedCluster, there: &K) -> Result<(), A
         .any(|owner| owner.controller == Some(true) && owner.uid != cluster.uid);
     // An object that the cluster owns is ours even without the label, which a user may have removed.
     let ours = is_owned_by(there, Some(&cluster.uid)) || has_cluster_label(there, &cluster.name);
+    let finalizer = there.finalizers().iter().find(|it| !PASSING_FINALIZERS.contains(&it.as_str()));
     match (ours, other, there.meta().deletion_timestamp.is_some()) {
         (true, false, false) => Ok(()),
-        (true, true, _) | (true, false, true) => Err(ApplyError::Leaving { kind, name }),
+        (true, false, true) => Err(match finalizer {
+            Some(finalizer) => ApplyError::Finalizing { kind, name, finalizer: finalizer.clone() },
+            None => ApplyError::Leaving { kind, name },
+        }),
+        (true, true, _) => Err(ApplyError::Leaving { kind, name }),
         (false, _, _) => Err(ApplyError::NameTaken { kind, name }),
     }
 }

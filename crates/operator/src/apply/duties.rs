@@ -27,7 +27,7 @@ pub(super) enum Duty {
     BackupKey,
     /// The headless, write and read Services exist.
     Services,
-    /// Kubernetes accepts the changes to the Services that the leader routes.
+    /// Kubernetes accepts the changes to the headless Service and to those that the leader routes.
     ServiceChanges,
     ReportingServices,
     Proxy,

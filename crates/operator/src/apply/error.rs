@@ -21,6 +21,10 @@ pub enum ApplyError {
     #[error("{kind} {name} of a deleted cluster still exists; the operator waits until it is gone")]
     Leaving { kind: String, name: String },
     #[error(
+        "{kind} {name} is being deleted, and the operator can create it again only when its finalizer {finalizer} is gone; if that lasts, ask whoever runs that finalizer's controller"
+    )]
+    Finalizing { kind: String, name: String, finalizer: String },
+    #[error(
         "the claim {claim} never got a volume; the operator waits until it is gone, so that it is made anew"
     )]
     ClaimLeaving { claim: String },
@@ -74,6 +78,7 @@ impl ApplyError {
             | Self::NameTaken { .. }
             | Self::LoadBalancerClass { .. }
             | Self::Leaving { .. }
+            | Self::Finalizing { .. }
             | Self::ClaimLeaving { .. }
             | Self::Gone { .. }
             | Self::RecordAppeared
@@ -87,9 +92,10 @@ impl ApplyError {
         let class = self.call().map(CallError::class);
         let reason = match self {
             Self::NameTaken { .. } => reasons::NAME_TAKEN,
-            Self::Certificates { .. } | Self::LoadBalancerClass { .. } | Self::BackupVolumeClass { .. } => {
-                reasons::OBJECT_REFUSED
-            }
+            Self::Certificates { .. }
+            | Self::Finalizing { .. }
+            | Self::LoadBalancerClass { .. }
+            | Self::BackupVolumeClass { .. } => reasons::OBJECT_REFUSED,
             Self::StaleSlice { .. } | Self::DryRun { .. } => return None,
             Self::Grow { .. } | Self::AutoGrow { .. } if class == Some(ErrorClass::Denied) => {
                 reasons::OBJECT_REFUSED

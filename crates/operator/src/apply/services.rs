@@ -66,8 +66,9 @@ pub(super) async fn apply_route(
     Ok(families)
 }
 
-/// If Kubernetes refuses a change, returns the Service as it is, so that the members are still managed.
-async fn apply_or_keep_service(
+/// If Kubernetes refuses a change, or a finalizer keeps the deleted Service, returns the Service as it is, so
+/// that the members are still managed.
+pub(super) async fn apply_or_keep_service(
     applier: &Applier,
     cluster: &ValidatedCluster,
     service: &Service,
@@ -75,6 +76,7 @@ async fn apply_or_keep_service(
 ) -> Result<Service, ApplyError> {
     let mut error = match applier.apply(cluster, service).await {
         Err(error) if error.call().is_some() && error.is_lasting() => error,
+        Err(error @ ApplyError::Finalizing { .. }) => error,
         outcome => return outcome,
     };
     let Some(there) = applier.get::<Service>(cluster, &service.name_any()).await? else { return Err(error) };

@@ -168,7 +168,8 @@ impl SpecWriter<'_> {
     async fn write_services(self, ApplyOutcome { duties, changes, .. }: &mut ApplyOutcome) -> Vec<String> {
         let Self { applier, observed, cluster, objects, .. } = self;
         let DesiredObjects { headless, write, read, routes, reporting, .. } = objects;
-        duties.run(Duty::Services, applier.apply(cluster, headless)).await;
+        let kept = Box::pin(services::apply_or_keep_service(applier, cluster, headless, changes));
+        duties.run(Duty::Services, kept).await;
         let routed = services::apply_routes(applier, cluster, [write, read], routes, changes);
         let families = duties.run(Duty::Services, routed).await;
         for service in reporting {
