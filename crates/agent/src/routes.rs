@@ -341,6 +341,10 @@ impl RoutePublisher {
             Ok(call) => self.record_completed_call(call, clock()),
             Err(error) => {
                 tracing::warn!(what, error = format!("{error:#}"), "could not write to the API server");
+                // A write that has timed out may be stored all the same.
+                if target == Some(WriteTarget::Status) {
+                    self.written.status = None;
+                }
                 // A replaced leader must not go on to the labels and the status, which no epoch protects.
                 match target.filter(|_| !error.is::<SupersededSlice>()) {
                     Some(target) => self.written.failed.note(target, format!("{error:#}"), clock()),
