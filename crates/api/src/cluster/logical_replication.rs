@@ -50,6 +50,11 @@ pub struct LogicalSlotStatus {
     pub lost: Option<SlotLoss>,
 }
 
+impl LogicalSlotStatus {
+    /// The length of `database` that the schema allows.
+    pub const MAX_DATABASE_CHARS: usize = 63;
+}
+
 /// What has become of a lost slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SlotLoss {

@@ -1,6 +1,7 @@
 //! Lists the subscriptions into this server, and makes them wait for standbys (S10). Tested by `tests/agent`.
 
 use crate::server::quoting::quote_identifier;
+use crate::server::raw_text::RawText;
 use crate::server::session::{Session, SqlError, column};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,8 +28,8 @@ SELECT d.datname::text, s.subname::text, s.subenabled, s.subsynccommit ~* '^(off
     let mut subscriptions = Vec::new();
     for row in &session.rows(WHAT, QUERY, &[]).await? {
         subscriptions.push(Subscription {
-            database: column(WHAT, row, 0)?,
-            name: column(WHAT, row, 1)?,
+            database: column::<RawText>(WHAT, row, 0)?.to_string(),
+            name: column::<RawText>(WHAT, row, 1)?.to_string(),
             is_enabled: column(WHAT, row, 2)?,
             is_asynchronous: column(WHAT, row, 3)?,
         });

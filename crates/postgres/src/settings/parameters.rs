@@ -9,6 +9,7 @@ use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
 use crate::server::log_line::without_prefix;
+use crate::server::raw_text::RawText;
 use crate::server::session::{Session, SqlError, column};
 use crate::settings::{SettingError, UserParameters};
 
@@ -92,10 +93,12 @@ SELECT NULL::text, d.datname::text, s.subname::text, s.subsynccommit
  ORDER BY 1, 2, 3";
     let mut lowered = Vec::new();
     for row in &session.rows(WHAT, QUERY, &[]).await? {
+        let name =
+            |index| column::<Option<RawText>>(WHAT, row, index).map(|name| name.map(|it| it.to_string()));
         lowered.push(LoweredDurability {
-            role: column(WHAT, row, 0)?,
-            database: column(WHAT, row, 1)?,
-            subscription: column(WHAT, row, 2)?,
+            role: name(0)?,
+            database: name(1)?,
+            subscription: name(2)?,
             value: column(WHAT, row, 3)?,
         });
     }

@@ -31,7 +31,8 @@ pub(crate) fn describe(
         });
         LogicalSlotStatus {
             name: slot.name.clone(),
-            database: Some(slot.database.clone()),
+            // Escaped bytes can make a name longer than the schema allows.
+            database: Some(slot.database.chars().take(LogicalSlotStatus::MAX_DATABASE_CHARS).collect()),
             active: slot.holder.is_some(),
             retained_bytes: slot.retained_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
             near_limit: slot

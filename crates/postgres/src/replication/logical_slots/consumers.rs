@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::command::deadline::Deadline;
 use crate::replication::standbys::member_of;
+use crate::server::raw_text::RawText;
 use crate::server::session::{Session, SqlError, column};
 use crate::settings::NOBODY;
 
@@ -39,7 +40,7 @@ SELECT pid, pg_get_userbyid(usesysid)::text, coalesce(application_name, ''), dat
     for row in &session.rows(WHAT, QUERY, &[]).await? {
         found.push(Sender {
             pid: column(WHAT, row, 0)?,
-            role: column(WHAT, row, 1)?,
+            role: column::<RawText>(WHAT, row, 1)?.to_string(),
             application_name: column(WHAT, row, 2)?,
             is_logical: column(WHAT, row, 3)?,
         });
