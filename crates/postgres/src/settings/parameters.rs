@@ -2,8 +2,10 @@
 //! accepts new values. Tested by `tests/servers/settings.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
 use std::time::Duration;
 
+use crate::command::controldata::{self, ControlDataError};
 use crate::command::program::{PgProgram, ProgramError};
 use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
@@ -113,6 +115,8 @@ pub enum ValidateError {
     Write(#[from] DurableError),
     #[error("cannot check the parameters with PostgreSQL")]
     Run(#[source] ProgramError),
+    #[error("cannot read the size of WAL segments")]
+    Segment(#[from] ControlDataError),
 }
 
 /// How thoroughly PostgreSQL checks the parameters.
@@ -149,11 +153,55 @@ pub async fn validate(
     let path = layout.state_directory().join("candidate.conf");
     let file = path.clone();
     durable::run_off_thread(&path, move || durable::write(&file, text.as_bytes(), 0o600)).await?;
+    let show = async |name: &str| show_parameter(binaries, layout, &path, name, timeout).await;
+    if let Err(problems) = show(extent.parameter_to_print()).await? {
+        return Ok(problems);
+    }
+    // A reload accepts any of the following values, although a later start or stream fails with some.
+    let mut problems = Vec::new();
+    for name in ["min_wal_size", "max_wal_size"].into_iter().filter(|name| candidate.get(name).is_some()) {
+        let segment = controldata::read(binaries, &layout.data(), timeout).await?.segment;
+        let least_mib = (2 * segment.bytes()) >> 20;
+        if show(name).await?.is_ok_and(|mib| mib.parse().is_ok_and(|mib: u64| mib < least_mib)) {
+            problems.push(format!(
+                "{name} is below two WAL segments, so PostgreSQL could not start again; write at least {least_mib}MB"
+            ));
+        }
+    }
+    if candidate.get(LIBRARY_PATH).is_some()
+        && show(LIBRARY_PATH).await?.is_ok_and(|it| !finds_own_modules(&it))
+    {
+        problems.push(format!(
+            "{LIBRARY_PATH} does not lead to PostgreSQL's own modules, so no standby could connect again; begin it with $libdir"
+        ));
+    }
+    Ok(problems)
+}
+
+const LIBRARY_PATH: &str = "dynamic_library_path";
+
+/// PostgreSQL searches in order, and fails at the first directory that is empty or relative.
+fn finds_own_modules(search_path: &str) -> bool {
+    let is_valid = |directory: &&str| directory.starts_with('/') || directory.starts_with("$libdir");
+    search_path.split(':').take_while(is_valid).any(|directory| {
+        directory.trim_end_matches('/') == "$libdir"
+            || Path::new(directory).join("libpqwalreceiver.so").exists()
+    })
+}
+
+/// Returns the value that the file gives this parameter, in the parameter's unit, or PostgreSQL's errors.
+async fn show_parameter(
+    binaries: &Binaries,
+    layout: &Layout,
+    file: &Path,
+    name: &str,
+    timeout: Duration,
+) -> Result<Result<String, Vec<String>>, ValidateError> {
     let mut problems = Vec::new();
     let finished = PgProgram::new(binaries.program("postgres"))
         .option("-D", layout.data())
-        .option("-C", extent.parameter_to_print())
-        .arg(format!("--config-file={}", path.display()))
+        .option("-C", name)
+        .arg(format!("--config-file={}", file.display()))
         .like_server()
         .run_any(timeout, |line| {
             // Skip PostgreSQL's closing summary, "configuration file ... contains errors".
@@ -164,10 +212,10 @@ pub async fn validate(
         .await
         .map_err(ValidateError::Run)?;
     if finished.status.success() {
-        return Ok(Vec::new());
+        return Ok(Ok(String::from_utf8_lossy(&finished.stdout).trim().to_owned()));
     }
     if problems.is_empty() {
         problems.push(finished.stderr);
     }
-    Ok(problems)
+    Ok(Err(problems))
 }
