@@ -102,7 +102,8 @@ fn describe_data(restored: &Restored) -> String {
     let Some(modules) = missing_modules else { return ends };
     format!(
         "{ends}; statements fail if they need these modules of extensions, which did not load: {modules}; \
-         write the original's spec.image and spec.postgres.extensionImages, unless you have done so since"
+         write the original's spec.image, spec.postgres.extensionImages and sharedPreloadLibraries, unless \
+         you have done so since"
     )
 }
 

@@ -8,6 +8,7 @@ use serde_json::json;
 use super::obstacle::{Obstacle, listed, sql_name, sql_names, yaml_list};
 use super::{Findings, SurveyedDatabase};
 use crate::catalog::databases::lacks_preload;
+use crate::catalog::modules::STATEMENTS;
 use crate::import::ImportPlan;
 use crate::import::foreign::{ForeignError, ForeignSession};
 use crate::server::session::SqlError;
@@ -15,9 +16,6 @@ use crate::{Major, Session};
 
 /// These keep rows outside of their tables, so excluding them does not help.
 const REFUSED_EXTENSIONS: [&str; 2] = ["citus", "timescaledb"];
-
-/// Many providers create this extension unasked, and it can be created without its library.
-const STATEMENTS: &str = "pg_stat_statements";
 
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct SourceContents {

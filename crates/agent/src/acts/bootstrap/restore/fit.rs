@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail, ensure};
 use api::{MemberSettings, Restore, Restored};
 use backup::{Info, RestoredFrom};
 use jiff::Timestamp;
-use postgres::catalog::modules::find_unloadable;
+use postgres::catalog::modules::find_missing;
 use postgres::catalog::roles::Application;
 use postgres::verification::restored::{has_application, list_applications};
 use postgres::{Layout, Major, Session};
@@ -66,14 +66,14 @@ pub(super) async fn find_missing_modules(
 ) -> anyhow::Result<Option<String>> {
     const FAILED: &str = "the modules of extensions cannot be checked (use the image of the original, or set \
         bootstrap.restore.skipVerification)";
-    let unloadable = match find_unloadable(layout).await {
+    let missing = match find_missing(layout).await {
         Err(error) if restore.skip_verification => {
             tracing::warn!(error = telemetry::report(&error), "the modules of extensions are not checked");
             return Ok(None);
         }
         other => other.context(FAILED)?,
     };
-    let names = unloadable.into_keys().collect::<Vec<_>>().join(", ");
+    let names = missing.unloadable.into_keys().chain(missing.not_preloaded).collect::<Vec<_>>().join(", ");
     Ok((!names.is_empty()).then(|| names.chars().take(Restored::MAX_MISSING_MODULES_CHARS).collect()))
 }
 
