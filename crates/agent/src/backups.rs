@@ -38,7 +38,7 @@ use crate::server::local_server::LocalServer;
 use archive_state::Archiving;
 use archive_state::destination::Destination;
 use archive_state::duty::Duty;
-pub(crate) use repository::open;
+pub(crate) use repository::{open, open_for_site};
 use wal::completeness;
 pub(crate) use wal::final_push::FinalPush;
 use wal::gaps;

@@ -23,10 +23,9 @@ use crate::backups::archive_state::destination::Destination;
 /// More processes would not speed up a backup, and would take CPU time from PostgreSQL.
 const MAX_PROCESSES: usize = 4;
 
-/// The newest configuration of this cluster's directory for which all Secrets could be read.
+/// The newest configuration of a repository for which all Secrets could be read.
 pub(super) struct LastRead {
     spec: Repository,
-    directory: String,
     config: backup::RepositoryConfig,
 }
 
@@ -39,28 +38,53 @@ pub(super) async fn open_own(
     standby: Option<Remote>,
 ) -> anyhow::Result<PgBackRest> {
     let directory = own_directory(context)?.to_string();
-    let config = read(context, &destination.repository, Some(&directory)).await?;
-    let last = LastRead { spec: destination.repository.clone(), directory, config: config.clone() };
-    let opened = configure(context, config, &subdirectory_of(task, destination), standby).await?;
-    context.archiving.last_reads().insert(destination.name().to_owned(), last);
-    Ok(opened)
+    let config = read_and_keep(context, &destination.repository, Some(&directory)).await?;
+    configure(context, config, &subdirectory_of(task, destination), standby).await
 }
 
-/// Opens this cluster's directory with the Secrets that [`open_own`] has read last. Returns `None` if the
-/// repository or the directory has changed since, because WAL would then go to the former place.
+/// Opens this cluster's directory with the Secrets' last values. Returns `None` if there are none.
 pub(super) async fn reopen_own(
     context: &BackupContext,
     destination: &Destination,
     task: &str,
 ) -> anyhow::Result<Option<PgBackRest>> {
     let directory = own_directory(context)?.to_string();
-    let config = {
-        let all = context.archiving.last_reads();
-        let is_same = |last: &&LastRead| last.spec == destination.repository && last.directory == directory;
-        all.get(destination.name()).filter(is_same).map(|last| last.config.clone())
-    };
-    let Some(config) = config else { return Ok(None) };
+    let Some(config) = last_read(context, &destination.repository, Some(&directory)) else { return Ok(None) };
     configure(context, config, &subdirectory_of(task, destination), None).await.map(Some)
+}
+
+/// Opens the parent directory of all clusters, with the Secrets' last values if they cannot be read. So a
+/// task of a site that begins later, such as a promotion, reaches every store that the site has followed.
+pub(crate) async fn open_for_site(
+    context: &BackupContext,
+    repository: &Repository,
+    subdirectory: &str,
+) -> anyhow::Result<PgBackRest> {
+    let config = read_and_keep(context, repository, None).await;
+    let config = config.or_else(|error| last_read(context, repository, None).ok_or(error))?;
+    configure(context, config, subdirectory, None).await
+}
+
+async fn read_and_keep(
+    context: &BackupContext,
+    repository: &Repository,
+    cluster: Option<&str>,
+) -> anyhow::Result<backup::RepositoryConfig> {
+    let config = read(context, repository, cluster).await?;
+    let last = LastRead { spec: repository.clone(), config: config.clone() };
+    context.archiving.last_reads().insert(repository.name.clone(), last);
+    Ok(config)
+}
+
+/// Returns `None` if the repository has changed since, because the values may be those of the former place.
+fn last_read(
+    context: &BackupContext,
+    repository: &Repository,
+    cluster: Option<&str>,
+) -> Option<backup::RepositoryConfig> {
+    let all = context.archiving.last_reads();
+    let last = all.get(&repository.name).filter(|last| last.spec == *repository)?;
+    Some(backup::RepositoryConfig { path: path_in(repository.store()?, cluster), ..last.config.clone() })
 }
 
 fn subdirectory_of(task: &str, destination: &Destination) -> String {
@@ -126,8 +150,7 @@ async fn read(
     };
     let encryption = repository.encryption_secret.as_ref().context("no encryptionSecret is named")?;
     let passphrase = Secret::new(SecretData::read(context, encryption).await?.text(keys::PASSPHRASE)?);
-    let root = if access.is_some() { "/" } else { paths::REPOSITORY_CLUSTERS };
-    let path = path(root, store.prefix(), cluster);
+    let path = path_in(store, cluster);
     Ok(backup::RepositoryConfig {
         store: with_login(store, credentials.as_ref(), &context.config.namespace)?,
         path,
@@ -218,6 +241,11 @@ fn s3_identity(identity: S3Identity, sts_endpoint: Option<&str>) -> anyhow::Resu
             token_file: variable(aws_variables::POD_TOKEN_FILE)?,
         },
     })
+}
+
+fn path_in(store: api::Store<'_>, cluster: Option<&str>) -> String {
+    let root = if store.access().is_some() { "/" } else { paths::REPOSITORY_CLUSTERS };
+    path(root, store.prefix(), cluster)
 }
 
 /// `cluster` is the cluster's UID. We do not use PostgreSQL's system identifier, because a restored or cloned

@@ -9,7 +9,7 @@ use api::Repository;
 use backup::PgBackRest;
 use ha::site::Tenure;
 
-use crate::backups::{BackupContext, open};
+use crate::backups::{BackupContext, open_for_site};
 pub(super) use contents::last_backup_in;
 pub(super) use silence::{Silent, unless_silent, wait_for_answer};
 
@@ -36,7 +36,8 @@ impl Store {
         if let Some(root) = self.root.as_ref().filter(|_| !self.is_failing) {
             return Ok(root.clone());
         }
-        match Box::pin(open(context, &self.spec, None, &format!("{}-{}", self.task, self.spec.name))).await {
+        let subdirectory = format!("{}-{}", self.task, self.spec.name);
+        match Box::pin(open_for_site(context, &self.spec, &subdirectory)).await {
             Ok(root) => Ok(self.root.insert(root).clone()),
             Err(error) => self.root.clone().ok_or(error),
         }
