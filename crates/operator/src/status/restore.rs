@@ -88,7 +88,7 @@ fn describe_data(restored: &Restored) -> String {
     let unusable = (!unusable_databases.is_empty()).then(|| {
         format!(
             "DROP DATABASE had begun by then, so these databases accept no connections: {}; drop them \
-             again, or restore to an earlier time to get them back",
+             again unless you have done so since, or restore to an earlier time to get them back",
             unusable_databases.join(", ")
         )
     });

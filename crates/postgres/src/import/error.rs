@@ -67,8 +67,10 @@ pub enum ImportFailure {
     TableNotLocked(String),
     #[error(
         "the materialized view {view} cannot be filled: {message}. If a function that it calls relies on the search \
-         path, run `ALTER FUNCTION … SET search_path = …` on the source. Or run `REFRESH MATERIALIZED VIEW {view} WITH \
-         NO DATA` there, and fill the view after the import"
+         path, run `ALTER FUNCTION … SET search_path = …` on the source. If it reads a foreign server, let this \
+         cluster reach that. As a last resort, run `REFRESH MATERIALIZED VIEW {view} WITH NO DATA` on the source, \
+         and fill the view after the import. That destroys its rows there, and queries of it fail until then, so \
+         first save rows that cannot be computed again with `CREATE TABLE … AS TABLE {view}`"
     )]
     MaterializedView { view: String, message: String },
     #[error("{}", with_remedy(&describe(.0)))]

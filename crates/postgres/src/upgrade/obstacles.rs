@@ -66,6 +66,12 @@ pub enum DataObstacle {
     )]
     LogicalReplication(String),
     #[error(
+        "an upgrade from PostgreSQL 15 or 16 would lose the position of the {0}: stop the publisher's writes, let \
+         it catch up, drop it, and afterwards create it again WITH (copy_data = false); without that option, empty \
+         its tables first, or they get every row twice"
+    )]
+    Subscription(String),
+    #[error(
         "the consumer of the slot {0:?} has not confirmed the present position within 5 s: let it catch up \
          and confirm more often, or drop the slot, which loses the changes that it has not delivered"
     )]
@@ -226,11 +232,8 @@ pub async fn replication_obstacles(layout: &Layout, old: Major) -> Result<Vec<Da
     }
     let slots = texts(&session, "list logical slots", SLOTS, &[]).await?;
     let subscriptions = list_subscriptions(&session).await?;
-    let slots = slots.iter().map(|name| format!("logical slot {name:?}"));
-    Ok(slots
-        .chain(subscriptions.iter().map(ToString::to_string))
-        .map(DataObstacle::LogicalReplication)
-        .collect())
+    let slots = slots.iter().map(|name| DataObstacle::LogicalReplication(format!("logical slot {name:?}")));
+    Ok(slots.chain(subscriptions.iter().map(|it| DataObstacle::Subscription(it.to_string()))).collect())
 }
 
 async fn slots_behind(session: &Session) -> Result<Vec<String>, SqlError> {

@@ -69,7 +69,9 @@ fn of_data(obstacle: &DataObstacle) -> UpgradeObstacle {
     let code = match obstacle {
         DataObstacle::Tablespace(_) => ObstacleCode::Tablespace,
         DataObstacle::Volume { .. } | DataObstacle::Room { .. } => ObstacleCode::Volume,
-        DataObstacle::LogicalReplication(_) => ObstacleCode::LogicalReplication,
+        DataObstacle::LogicalReplication(_) | DataObstacle::Subscription(_) => {
+            ObstacleCode::LogicalReplication
+        }
         DataObstacle::EarlyMinor => ObstacleCode::WrongImage,
         DataObstacle::SlotBehind(_) => ObstacleCode::SlotBehind,
         DataObstacle::UntrustedCode(_) => ObstacleCode::UntrustedCode,

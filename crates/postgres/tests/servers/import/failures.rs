@@ -69,6 +69,7 @@ each_major!(long_the_check_gives_remedies_and_shows_no_password, async |lab| {
     lab.application().await.sql(unqualified).await;
     let error = lab.import().await.unwrap_err();
     assert!(!error.is_in_copy() && message_of(&error).contains("view public.totals cannot be filled"));
+    assert!(message_of(&error).contains("destroys its rows"), "the advice must name its harm");
 
     lab.renew_target().await;
     let outdated_mapping = "CREATE EXTENSION postgres_fdw SCHEMA public;
