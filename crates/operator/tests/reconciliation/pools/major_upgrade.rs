@@ -433,3 +433,16 @@ fn trusted_roles_reach_the_leader_and_bring_a_new_check() {
         after.allows_other_namespaces && !before.allows_other_namespaces && after.digest != before.digest
     );
 }
+
+#[test]
+fn a_lost_agent_image_is_replaced_although_an_upgrade_is_requested() {
+    let mut newer = defaults();
+    let pinned = std::mem::replace(&mut newer.agent_image, "registry.test/matriarch:2".to_owned());
+    let mut it = Model::prepared(&json!([]));
+    let chosen = |it: &mut Model| validate(&it.observe(), &newer).cluster.unwrap().choices.agent_image;
+    assert_eq!(chosen(&mut it), pinned);
+    let install = json!({"name": api::names::INSTALL_CONTAINER, "image": pinned, "imageID": "", "ready": false,
+        "restartCount": 0, "state": {"waiting": {"reason": "ErrImagePull", "message": "manifest unknown"}}});
+    it.break_pod("pg-2", json!({"phase": "Pending", "initContainerStatuses": [install]}));
+    assert_eq!(chosen(&mut it), newer.agent_image);
+}
