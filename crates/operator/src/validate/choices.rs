@@ -110,8 +110,12 @@ impl EarlierChoices {
     }
 }
 
-/// A passive member does not count, because it is no reason to replace the primary.
+/// A passive member does not count, because it is no reason to replace the primary. During the pause of a
+/// major upgrade, no pod can be replaced.
 fn is_agent_lost(observed: &ObservedCluster, image: &str) -> bool {
+    if observed.facts.upgrade.as_ref().is_some_and(|upgrade| upgrade.holds_changes) {
+        return false;
+    }
     let held_up = observed.facts.members.iter().filter(|(_, member)| member.obstacle.is_some());
     held_up.filter_map(|(name, _)| observed.objects.pod(name)).any(|pod| {
         is_agent_image_refused(pod)
@@ -163,9 +167,7 @@ pub fn choose(
         ignored.iter().all(|(_, policy)| *policy != OlderMembers::Replaced)
             && (!is_image_edited || earlier.agent_revision.supports(Capability::Collations))
     };
-    let is_kept = |earlier: &Choices| {
-        !is_agent_lost && *update != ImageUpdate::All && earlier.image == image && fits(earlier)
-    };
+    let is_kept = |earlier: &Choices| *update != ImageUpdate::All && earlier.image == image && fits(earlier);
     // A new agent would replace the proxies, which carry the sessions through a major upgrade.
     let is_upgrading = |earlier: &Choices| {
         let needed = if earlier.pending_upgrade().is_some() { ALL_CHECKS } else { Capability::MajorUpgrade };
@@ -175,7 +177,9 @@ pub fn choose(
         earlier.agent_image == defaults.agent_image && earlier.agent_revision == AgentRevision::CURRENT
     };
     let (agent_image, agent_revision, former_agent_revision) = match earlier {
-        Some(earlier) if is_current(earlier) || is_kept(earlier) || is_upgrading(earlier) => {
+        Some(earlier)
+            if is_current(earlier) || (!is_agent_lost && (is_kept(earlier) || is_upgrading(earlier))) =>
+        {
             (earlier.agent_image.clone(), earlier.agent_revision, earlier.former_agent_revision)
         }
         _ => (
