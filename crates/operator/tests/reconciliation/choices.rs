@@ -96,11 +96,13 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     let mut cluster = with_spec("  update: {strategy: manual}");
     cluster.status = Some(reported(18));
     let (first, there) = made();
-    // No other object holds `agent_revision` (the agent's feature level), so it falls back to 0, the oldest.
-    let first = Choices { agent_revision: AgentRevision::FIRST, ..first };
     let there = ObservedObjects { pods: Vec::new(), ..there };
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");
+
+    // Only the settings hold `agent_revision` (the agent's feature level) too. Without them it is the oldest.
+    let without_settings = ObservedObjects { settings: None, ..without_map };
+    assert_eq!(choices(&cluster, &without_settings, &newer_image()).agent_revision, AgentRevision::FIRST);
 
     // The StatefulSet can be missing too. The operator deletes and recreates it when a claim template
     // changes, and may crash between the two steps.

@@ -18,7 +18,10 @@ const BEFORE: &str =
 
 fn with_data_of(uid: &str) -> ObservedObjects {
     let claim = json!({"metadata": {"name": "pgdata-pg-0", "labels": {"matriarch.dev/cluster-uid": uid}}});
-    ObservedObjects { claims: vec![parse(claim)], pods: vec![member_pod(0, true)], ..nothing() }
+    // A route counts only while its pod has the address.
+    let mut pod = member_pod(0, true);
+    pod.status.as_mut().unwrap().pod_ips = parse(json!([{"ip": "10.0.0.1"}]));
+    ObservedObjects { claims: vec![parse(claim)], pods: vec![pod], ..nothing() }
 }
 
 /// The members have the settings of `BEFORE`.

@@ -94,6 +94,7 @@ fn a_standby_site_does_not_confirm_the_end_of_the_archive() {
 #[test]
 fn a_standby_site_accepts_the_field_of_a_finished_upgrade() {
     let mut cluster = site("Standby", "warnings", json!([]));
+    cluster.spec.site.as_mut().unwrap().group = parse(json!("shop"));
     cluster.spec.version = Some(17);
     cluster.spec.update.major = parse(json!({"to": 17}));
     let record = RecordRead::of(serde_json::from_str(STANDBY_LEASE).unwrap());

@@ -14,7 +14,8 @@ use operator::{
 };
 
 /// The objects of a cluster that an older operator created. The members run an older agent, the settings lack
-/// `superuserLogin`, and there is no `choices.json` (the values that the operator chose for omitted fields).
+/// `superuserLogin` and `oldestAgent`, and there is no `choices.json` (the values that the operator chose for
+/// omitted fields).
 fn older() -> ObservedObjects {
     let mut made = accepted("");
     "registry.test/matriarch:0".clone_into(&mut made.choices.agent_image);
@@ -22,6 +23,7 @@ fn older() -> ObservedObjects {
     objects.templates.as_mut().unwrap().data.as_mut().unwrap().remove("choices.json");
     let mut settings = serde_json::to_value(plain_settings(&made)).unwrap();
     settings["postgres"].as_object_mut().unwrap().remove("superuserLogin").expect("new settings have it");
+    settings.as_object_mut().unwrap().remove("oldestAgent").expect("new settings have it");
     let data = Some([(names::SETTINGS_KEY.to_owned(), settings.to_string())].into());
     ObservedObjects { settings: Some(ConfigMap { data, ..ConfigMap::default() }), ..objects }
 }

@@ -49,7 +49,10 @@ fn a_removed_spare_that_leads_hands_over_first_and_keeps_its_claim() {
     let members = it.settle();
     assert!(it.objects.pools.stateful_sets.is_empty() && it.deleted_claims.is_empty());
     assert_eq!((members.settings.members.len(), it.status().phase), (3, Some(Phase::Healthy)));
-    assert_eq!(members.templates.data.unwrap().keys().collect::<Vec<_>>(), ["choices.json", "good.json"]);
+    assert_eq!(
+        members.templates.data.unwrap().keys().collect::<Vec<_>>(),
+        ["choices.json", "good-settings", "good.json"]
+    );
 }
 
 #[test]
