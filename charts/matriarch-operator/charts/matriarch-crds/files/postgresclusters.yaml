@@ -5032,7 +5032,7 @@ spec:
                     format: date-time
                     type: string
                   laterClusterUid:
-                    description: A directory in which a cluster of this name went on after `clusterUid`. The data lacks its writes.
+                    description: A directory in which the database went on after `clusterUid`. The data lacks its writes.
                     maxLength: 63
                     type: string
                   laterTimeline:
@@ -5044,6 +5044,10 @@ spec:
                   lsn:
                     description: The position in the write-ahead log, such as `16/B374D848`.
                     maxLength: 17
+                    type: string
+                  missingModules:
+                    description: The modules that functions in the restored data need, and that did not load in the image.
+                    maxLength: 1024
                     type: string
                   missingSegment:
                     description: The WAL segment at which the restore ended, if the archive lacks it although it has a few later ones.
