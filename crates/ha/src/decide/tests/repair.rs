@@ -67,6 +67,7 @@ fn a_copy_that_returns_after_its_wal_was_removed_keeps_what_has_diverged() {
         let mut view = view(2, record, not_streaming(end, Some(end), None));
         let leads = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..sent_by(0) };
         hear(&mut view, Announcement { rewind_source: true, wal_begins: Some(Lsn(80)), ..leads });
+        hear(&mut view, Announcement { streams_from: Some(id(0)), ..sent_by(1) });
         let mut late = Lagging { view, memory: Memory::default() };
         assert_eq!(late.decide().actions, [STOP_FAST]);
         late.view.postgres = stopped();
