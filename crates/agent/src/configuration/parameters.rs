@@ -289,7 +289,11 @@ impl Parameters {
     ) -> anyhow::Result<()> {
         self.accept(&substitute).await?;
         self.refuse(refused, refusal);
-        self.update(|state| state.accepted = Some(substitute));
+        self.update(|state| {
+            state.accepted = Some(substitute);
+            // The server has the refused values until its next reload, even if it had the substitute before.
+            state.given = None;
+        });
         Ok(())
     }
 
