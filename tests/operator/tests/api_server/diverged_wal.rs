@@ -13,6 +13,8 @@ use crate::world::{CLAIM, CLUSTER};
 async fn the_note_on_a_claim_stays_until_its_member_reports_none() {
     let (world, operator, agents) = settled_cluster("diverged-wal", spec_with_instances(2), 500).await;
     drop(agents);
+    // Only a claim that has a volume can hold WAL, and nothing provisions one here.
+    world.merge(&CLAIM, "pgdata-pg-1", &json!({"spec": {"volumeName": "kept"}})).await;
     let report = async |member: Value| {
         world.merge_status(&CLUSTER, "pg", &json!({"members": [member]})).await.unwrap();
     };
