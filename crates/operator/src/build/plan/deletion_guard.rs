@@ -51,8 +51,9 @@ fn holder_of_deleted_claim(facts: &ClusterFacts, step: &Disruption) -> Option<He
     let pod = match step {
         // A reclone is meant to give the claim up.
         Disruption::Reclone(_) => return None,
-        Disruption::Repair(deletion) => &deletion.pod,
-        _ => guarded_pod(facts, step)?,
+        // So is the replacement of a broken member, which may have been interrupted after the claim's deletion.
+        Disruption::Replace(_) => guarded_pod(facts, step)?,
+        _ => step.deleted_pod().map(|deletion| &deletion.pod).or(step.leaving())?,
     };
     let claim = names::data_claim(pod);
     let why = format!(

@@ -31,7 +31,10 @@ pub enum RollOutStep {
 ///
 /// Skips a member that may still be cloning or recovering, unless its template was rolled back.
 pub fn find_broken_pod(facts: &ClusterFacts, targets: &Targets) -> Option<PodDeletion> {
-    facts.members.iter().find_map(|(pod, member)| {
+    let mut members: Vec<_> = facts.members.iter().collect();
+    // The guard keeps a pod whose claim is being deleted, which must not hold up the others.
+    members.sort_by_key(|(_, member)| member.claim.as_ref().is_some_and(|claim| claim.terminating));
+    members.into_iter().find_map(|(pod, member)| {
         if !targets.is_outdated(member) || member.ready || member.terminating {
             return None;
         }

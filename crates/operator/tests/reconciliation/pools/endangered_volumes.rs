@@ -72,3 +72,21 @@ fn a_correction_does_not_delete_a_failing_pod_whose_claim_is_being_deleted() {
         assert_eq!(it.deleted.is_empty(), is_claim_deleted, "{:?}", it.deleted);
     }
 }
+
+#[test]
+fn a_failing_pod_that_is_kept_for_its_claim_holds_up_no_other_repair() {
+    for kept in ["pg-0", "pg--shadow-0"] {
+        let mut it = Model::with_pools(&json!([{"name": "shadow", "role": "delayed", "delay": "1h"}]));
+        let claim = it.objects.claims.iter_mut().find(|claim| claim.name_any().ends_with(kept)).unwrap();
+        claim.metadata.deletion_timestamp = parse(json!(NOW));
+        it.break_pod(kept, crashing());
+        it.break_pod("pg-1", crashing());
+        it.edit(&json!({"resources": {"limits": {"memory": "4Gi"}}}));
+        it.step();
+        it.step();
+        it.broken.retain(|(pod, _)| pod == kept);
+        it.settle();
+        assert!(it.deleted.iter().any(|pod| pod == "pg-1"), "{kept}: {:?}", it.deleted);
+        assert!(it.deleted.iter().all(|pod| pod != kept), "{kept}: {:?}", it.deleted);
+    }
+}
