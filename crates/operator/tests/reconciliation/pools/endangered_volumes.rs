@@ -84,7 +84,7 @@ fn a_failing_pod_that_is_kept_for_its_claim_holds_up_no_other_repair() {
         it.edit(&json!({"resources": {"limits": {"memory": "4Gi"}}}));
         it.step();
         it.step();
-        it.broken.retain(|(pod, _)| pod == kept);
+        it.broken.retain(|(pod, _)| *pod == kept);
         it.settle();
         assert!(it.deleted.iter().any(|pod| pod == "pg-1"), "{kept}: {:?}", it.deleted);
         assert!(it.deleted.iter().all(|pod| pod != kept), "{kept}: {:?}", it.deleted);
