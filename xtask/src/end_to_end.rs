@@ -1,5 +1,7 @@
 //! Prepares `matriarch-e2e`, the program that runs the end-to-end tests and benchmarks.
 
+pub(crate) mod life;
+
 use std::ffi::OsString;
 
 use anyhow::Result;

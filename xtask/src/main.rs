@@ -15,7 +15,6 @@ mod fuzz;
 mod golang;
 mod help;
 mod images;
-mod life;
 mod machine;
 mod packages;
 mod prometheus;

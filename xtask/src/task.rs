@@ -6,9 +6,10 @@ use std::process::ExitCode;
 use anyhow::Result;
 use clap::{CommandFactory as _, Parser};
 
+use crate::end_to_end::life;
 use crate::{
-    bench, crd, demo, deploy, differential, docs, fuzz, help, images, life, release, rig, rights, servers,
-    sim, test, tidy, vocabulary,
+    bench, crd, demo, deploy, differential, docs, fuzz, help, images, release, rig, rights, servers, sim,
+    test, tidy, vocabulary,
 };
 
 /// Builds, tests, benchmarks and demonstrates Matriarch.

@@ -227,7 +227,7 @@ fn life(program: &TestProgram, name: &str, options: &'static [&str]) -> TestCase
         command.arg("life").args(options);
         Ok(command)
     });
-    let images = Need::Image(crate::life::EXTRA_IMAGES.to_owned());
+    let images = Need::Image(crate::end_to_end::life::EXTRA_IMAGES.to_owned());
     case.in_tier(Tier::Long).alone().needing(Need::Rig).needing(images)
 }
 

@@ -24,7 +24,7 @@ enum SecondaryWrite {
     EmptyWriteRoutes,
     Proxies {
         index: usize,
-        route: SliceRoute,
+        route: Box<SliceRoute>,
         families: Vec<IpFamily>,
         targets: Vec<EndpointTarget>,
     },
@@ -116,7 +116,12 @@ impl RoutePublisher {
         let slice = &mut self.proxies[index];
         let families = slice.families(&routes.families);
         slice.watch(&self.watches, &route, &families);
-        Some(SecondaryWrite::Proxies { index, route, families, targets: slice.due(epoch, now)? })
+        Some(SecondaryWrite::Proxies {
+            index,
+            route: Box::new(route),
+            families,
+            targets: slice.due(epoch, now)?,
+        })
     }
 
     fn due_labels(

@@ -125,8 +125,8 @@ pub(crate) async fn a_roles_limit_spares_other_pools(cluster: &ProxiedCluster) -
     let holder = SqlClient::connect(proxy.address, "limited").await?;
     let waiter = SqlClient::connect(proxy.address, "limited").await?;
     holder.batch_execute("BEGIN; SELECT 1").await?;
-    let waited = tokio::time::timeout(std::time::Duration::from_secs(4), waiter.text(BACKEND)).await;
-    ensure!(waited.is_err() && metric(&proxy, "server_login_failures_total").await? > 0);
+    let answer = tokio::time::timeout(std::time::Duration::from_secs(4), waiter.text(BACKEND)).await;
+    ensure!(answer.is_err() && metric(&proxy, "server_login_failures_total").await? > 0);
     let left = admin.text("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'").await?;
     ensure!(left == "2", "{left} connections of the other role are left");
     Ok(())

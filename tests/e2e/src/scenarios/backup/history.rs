@@ -42,7 +42,7 @@ pub(crate) async fn failovers(world: &E2eWorld) -> Result<()> {
     let moment = now();
     tokio::time::sleep(WRITE_DURATION).await;
 
-    let isolated = cut_off_the_leader(world, &original, &client).await?;
+    let isolated = Box::pin(cut_off_the_leader(world, &original, &client)).await?;
     client.stop(world).await?;
     isolated.stop(world).await?;
     archive_all(world, &original).await?;
