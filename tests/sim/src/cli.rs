@@ -193,6 +193,10 @@ fn seeds(arguments: &Arguments, rules: Rules, world_rules: WorldRules, kind: See
                     arguments.command_for(seed, outcome.features)
                 );
             }
+            // The test runner ends a test that prints nothing for long.
+            if (number + 1).is_multiple_of(1000) {
+                println!("{} seeds after {:.0?}", number + 1, started.elapsed());
+            }
             outcome
         },
         |outcome| is_over() || (outcome.violation.is_some() && !arguments.keep_going),
