@@ -196,7 +196,8 @@ fn older_agents_get_no_next() {
 
 #[test]
 fn an_agent_without_all_checks_is_replaced_on_request_before_it_checks_or_converts() {
-    for mut it in [Model::with_pools(&json!([])), Model::prepared(&json!([]))] {
+    for new_model in [Model::with_pools, Model::prepared] {
+        let mut it = new_model(&json!([]));
         it.set_agent_revision(3);
         it.edit(&request());
         let settings = it.report(json!({"request": "r"}));
