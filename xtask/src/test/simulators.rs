@@ -32,6 +32,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::conversion-rolled-back", Tier::Check, "--with upgrades,volumes --seeds 1 --from 495"),
     ("protocol::removed-member-is-silent", Tier::Check, "--with pools,volumes --seeds 1 --from 8800329"),
     ("protocol::damaged-shadow", Tier::Check, "--with proxies,pools,zones,volumes --seeds 1 --from 4320"),
+    ("protocol::diverged-copy-lags", Tier::Check, "--with asynchronous,pools --seeds 1 --from 10501"),
     ("protocol::mixed", Tier::Long, "--mixed --seeds 20000 --per-pair 200"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),

@@ -6,6 +6,7 @@
 use ha::{Handover, Record};
 
 use crate::dice::SECOND;
+use crate::wal::Wal;
 use crate::world::World;
 
 /// Chooses `maxLag` for this seed, in WAL records. A third of the seeds get a limit so high that no member
@@ -40,8 +41,22 @@ impl World {
         // `RECORDS_PER_HEARTBEAT`.
         let written = (self.oracle.acknowledged_to as u64 + RECORDS_PER_HEARTBEAT).max(written.0);
         let left = self.active_members().filter(|(_, it)| !it.zombie).filter_map(|(_, it)| it.data.as_ref());
-        let longest = left.map(|data| data.wal.end() as u64).max().unwrap_or_default();
+        let longest = left.map(|data| self.undiverged_end(&data.wal) as u64).max().unwrap_or_default();
         written.saturating_sub(longest) > self.settings.max_lag_bytes
+    }
+
+    /// Where `wal` leaves the recorded leader's log, or else its end. Records after that point are not the
+    /// leader's, so they do not lessen a lag.
+    fn undiverged_end(&self, wal: &Wal) -> usize {
+        let leader = self.api.record.leader.as_ref().map(|leader| leader.incarnation);
+        let lives = self.members.iter().filter(|member| Some(member.promise.incarnation) == leader);
+        let logs = lives.filter_map(|member| Some(&member.data.as_ref()?.wal));
+        let ends = logs.map(|log| {
+            let common = wal.common(log);
+            // The leader's pod may have moved to an older copy of its volume, which a standby is ahead of.
+            if common == log.end() { wal.end() } else { common }
+        });
+        ends.max().unwrap_or(wal.end())
     }
 
     /// Checks the lag of member `m` when it wins an election (A2, A3). `old` is the record before the win.
