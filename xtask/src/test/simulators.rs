@@ -33,6 +33,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::removed-member-is-silent", Tier::Check, "--with pools,volumes --seeds 1 --from 8800329"),
     ("protocol::damaged-shadow", Tier::Check, "--with proxies,pools,zones,volumes --seeds 1 --from 4320"),
     ("protocol::diverged-copy-lags", Tier::Check, "--with asynchronous,pools --seeds 1 --from 10501"),
+    ("protocol::passive-voter", Tier::Check, "--with pools,logical,volumes --seeds 1 --from 11641"),
     ("protocol::mixed", Tier::Long, "--mixed --seeds 20000 --per-pair 200"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),

@@ -75,11 +75,11 @@ impl World {
         if purpose == Purpose::LeadOn && is_alone && self.has_lost_wal_of(m, old) {
             self.reach(Limit::OnlyElectable);
         } else if purpose == Purpose::LeadOn && (looks_unused || !self.is_shortened(winner)) {
-            if !(self.holds_all(winner) || self.has_intact_voter(old)) {
+            if !(self.holds_all(winner) || self.has_intact_candidate(old)) {
                 self.reach(Limit::NoIntactVoter);
             }
         } else if purpose == Purpose::Win && !self.holds_all(winner) {
-            if !self.has_intact_voter(old) {
+            if !self.has_intact_candidate(old) {
                 self.reach(Limit::NoIntactVoter);
             } else if self.now - shortened_at >= SHORTEST_WAIT {
                 self.reach(Limit::VoterTooLate);
@@ -89,7 +89,7 @@ impl World {
 
     /// Call this if the cluster has not recovered.
     pub(crate) fn note_limits_of_recovery(&mut self) {
-        if self.disks.is_some() && !self.has_intact_voter(self.newest()) {
+        if self.disks.is_some() && self.intact_voters(self.newest()).next().is_none() {
             self.reach(Limit::NoIntactVoter);
         }
     }
@@ -100,8 +100,13 @@ impl World {
         member.data.as_ref().is_some_and(|data| last(data) == relied_on.last().copied())
     }
 
-    fn has_intact_voter(&self, record: &Record) -> bool {
-        self.members.iter().any(|member| {
+    /// A voter that runs as a passive member cannot take over, so no election waits for it (decision 53).
+    fn has_intact_candidate(&self, record: &Record) -> bool {
+        self.intact_voters(record).any(|member| !member.role().is_passive())
+    }
+
+    fn intact_voters(&self, record: &Record) -> impl Iterator<Item = &Member> {
+        self.members.iter().filter(move |member| {
             let (id, promise) = (member.id(), &member.promise);
             record.electorates.iter().any(|it| it.leader == id || it.members.contains(&id))
                 && !(member.zombie || promise.rewinding || promise.catching_up.is_some())
