@@ -54,7 +54,7 @@ pub(super) const MEMBER: &[Justification] = &[
     reason(
         "secrets: get",
         "Only with `spec.backup`: the key of the backups, and the other Secrets that its repositories name.",
-        "Nothing: an attacker who controls a member can read and delete what these credentials reach. Give each cluster its own, and let the bucket keep old versions.",
+        "Nothing: an attacker who controls a member can read and delete what these credentials reach. Give each cluster its own.",
     ),
 ];
 

@@ -21,7 +21,7 @@ const HBA: &str = r#"self.all(line, line.matches('^(host|hostssl|hostnossl|hostg
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Postgres {
-    /// Parameters of `postgresql.conf`, except those that replication and failover depend on.
+    /// Parameters of `postgresql.conf`, except those that the operator sets for failover, archiving, TLS and logs.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = parameters::MAX_PARAMETERS))]
     pub parameters: BTreeMap<String, Scalar>,

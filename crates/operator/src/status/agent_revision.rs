@@ -18,11 +18,11 @@ pub(super) fn agent_outdated(cluster: &PostgresCluster, choices: &Choices) -> Op
     let lacking = oldest.lacking().filter(|row| row.older_members != OlderMembers::Unaffected);
     let lacking: Vec<&str> = lacking.map(|row| row.description).collect();
     if !lacking.is_empty() {
-        message = format!("{message}; they cannot yet {}", lacking.join(", "));
+        message = format!("{message}; the older agent cannot yet {}", lacking.join(", "));
     }
     let ignored: Vec<&str> = oldest.ignored_fields(&cluster.spec).into_iter().map(|(it, _)| it).collect();
     if !ignored.is_empty() {
-        message = format!("{message}; so they ignore {}", ignored.join(", "));
+        message = format!("{message}; so the members ignore {}", ignored.join(", "));
     }
     let next = if choices.agent_revision >= current {
         "this ends when all members are ready with the new agent".to_owned()

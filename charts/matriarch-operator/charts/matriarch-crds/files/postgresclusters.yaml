@@ -2038,7 +2038,7 @@ spec:
                       minProperties: 1
                       pattern: ^[^\x00-\x1f]*$
                       x-kubernetes-preserve-unknown-fields: true
-                    description: Parameters of `postgresql.conf`, except those that replication and failover depend on.
+                    description: Parameters of `postgresql.conf`, except those that the operator sets for failover, archiving, TLS and logs.
                     maxProperties: 256
                     type: object
                   sharedPreloadLibraries:
