@@ -78,12 +78,15 @@ fn name_on_site(source: &Path, name: &str) -> String {
     }
 }
 
-/// A directory becomes a list of its text files, and a file such as a manifest becomes a page with one block of code.
+/// A directory becomes an index of its text files, and a file such as a manifest becomes a page with one block of code.
 fn content(source: &Path, name: &str) -> Result<String> {
     if source.is_dir() {
         let mut list = format!("# {name}\n\n");
-        for file in tidy::files(source)?.iter().filter(|file| fs::read_to_string(file).is_ok()) {
-            writeln!(list, "- [{0}]({0})", file.strip_prefix(source)?.display())?;
+        for file in tidy::files(source)? {
+            let Ok(text) = fs::read_to_string(&file) else { continue };
+            let path = file.strip_prefix(source)?.to_string_lossy();
+            let title = title(&text).filter(|_| is_markdown(&file)).unwrap_or(&path);
+            writeln!(list, "- [{title}]({path})")?;
         }
         return Ok(list);
     }
@@ -128,8 +131,12 @@ fn summary(files: &SiteFiles) -> Result<String> {
 
 fn chapter(indent: &str, path: &Path, text: &str) -> String {
     let path = path.to_string_lossy();
-    let title = text.lines().find_map(|line| line.strip_prefix("# ")).unwrap_or(&path);
+    let title = title(text).unwrap_or(&path);
     format!("{indent}- [{title}]({path})")
+}
+
+fn title(page: &str) -> Option<&str> {
+    page.lines().find_map(|line| line.strip_prefix("# "))
 }
 
 #[cfg(test)]
@@ -144,6 +151,16 @@ mod tests {
             let link = format!("({})", page.strip_prefix(&tree).unwrap().display());
             assert_eq!(summary.matches(&link).count(), 1, "links must lead from the README to {link}");
         }
+    }
+
+    #[test]
+    fn the_index_of_a_directory_names_pages_by_their_titles() {
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join("0001-seals.md"), "# 1. A seal is stored first\n").unwrap();
+        fs::write(directory.path().join("a.yaml"), "# A comment\n").unwrap();
+        let index = content(directory.path(), "decisions").unwrap();
+        assert!(index.contains("- [1. A seal is stored first](0001-seals.md)\n"), "{index}");
+        assert!(index.contains("- [a.yaml](a.yaml)\n"), "{index}");
     }
 
     #[test]
