@@ -52,6 +52,8 @@ pub struct Oracle {
     seals: BTreeMap<Incarnation, Seal>,
     /// The writer of each timeline of each major.
     timelines: BTreeMap<(u16, u32), MemberId>,
+    /// The highest epoch that a member had sealed for or led, and then forgot because its volume went back.
+    lost_seal: Option<Epoch>,
     followed: BTreeMap<(Incarnation, Epoch), (Incarnation, Boot)>,
     published: Epoch,
     /// For each life, the last epoch that it began as leader.

@@ -34,6 +34,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::damaged-shadow", Tier::Check, "--with proxies,pools,zones,volumes --seeds 1 --from 4320"),
     ("protocol::diverged-copy-lags", Tier::Check, "--with asynchronous,pools --seeds 1 --from 10501"),
     ("protocol::passive-voter", Tier::Check, "--with pools,logical,volumes --seeds 1 --from 11641"),
+    ("protocol::forgotten-win", Tier::Check, "--with proxies,pools,zones,volumes --seeds 1 --from 17592"),
     ("protocol::mixed", Tier::Long, "--mixed --seeds 20000 --per-pair 200"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),

@@ -60,10 +60,21 @@ impl World {
             member.primary().is_some() && member.known_record().is_none_or(|it| it.epoch < below)
         };
         let is_open = below > self.newest().epoch || self.members.iter().any(is_deposed);
-        if older.sealed_below.max(older.last_epoch) < below && is_open {
-            self.reach(Limit::SealRolledBack);
+        if older.sealed_below.max(older.last_epoch) < below {
+            self.oracle.lost_seal = self.oracle.lost_seal.max(Some(below));
+            if is_open {
+                self.reach(Limit::SealRolledBack);
+            }
         }
         self.oracle.seals.remove(&older.incarnation);
+    }
+
+    /// If the record is deleted and the winner's volume goes back, nobody knows of the win, and the next winner may
+    /// choose the same timeline. Only that is excused, so the world is still judged by all other rules.
+    pub(super) fn release_timeline_of_lost_win(&mut self, lost: &Record, put_back: &Record) {
+        if self.oracle.lost_seal > Some(put_back.epoch) && lost.timeline > put_back.timeline {
+            self.oracle.timelines.remove(&(major_of(lost), lost.timeline.0));
+        }
     }
 
     /// Call this before a swap of `m` that begins a term is judged.

@@ -28,6 +28,7 @@ impl World {
         let lost = self.newest().clone();
         if put_back.is_older_than(&lost) {
             self.say(|| format!("RECORD nobody knows write {} of epoch {}", lost.generation, lost.epoch));
+            self.release_timeline_of_lost_win(&lost, put_back);
         }
         // If the lost write was a forced promotion, the human's request for it counts as unused again.
         let forced = |record: &ha::Record| record.data_loss.as_ref().map(|loss| loss.epoch);
