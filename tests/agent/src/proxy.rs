@@ -95,11 +95,18 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("pooling-failover", |it| Box::pin(pool_upkeep::logins_across_a_failover_stay_within_the_pool(it))),
     ("sidecar", |it| Box::pin(logins::a_sidecar_serves_only_its_pod(it))),
     ("sidecar-limit", |it| Box::pin(agent_port::one_sidecar_too_many_is_refused(it))),
+    ("login-new-authority", |it| Box::pin(logins::a_login_outlives_a_change_of_authorities(it))),
     ("login-flood", |it| Box::pin(logins::pending_logins_are_bounded(it))),
 ];
 /// These limit a pause, or need the whole machine.
-const ALONE: [&str; 5] =
-    ["switchover", "ordinary-lastval", "reads-switchover", "pooling-many", "login-flood"];
+const ALONE: [&str; 6] = [
+    "switchover",
+    "ordinary-lastval",
+    "reads-switchover",
+    "pooling-many",
+    "login-flood",
+    "login-new-authority",
+];
 
 pub(crate) fn trials() -> Vec<Trial> {
     let trial = |&(name, test): &(&str, Test), length: &str| {

@@ -2,7 +2,6 @@
 //!
 //! A request that needs the database runs as a task, so that it delays no event.
 
-use std::convert::Infallible;
 use std::net::IpAddr;
 use std::pin::pin;
 use std::sync::Arc;
@@ -27,13 +26,16 @@ const IO_TIMEOUT: Duration = Duration::from_secs(5);
 /// How many logins of one proxy may wait for the database. The proxy repeats further ones later.
 const MAX_WAITING: usize = 256;
 
+/// Once `must_end` holds, no client gets a challenge, and this returns `Ok` as soon as no proof is expected. A client
+/// that has its challenge cannot be asked to begin again, so its login would fail with the connection.
 pub(super) async fn serve(
     (number, kind, from): (u64, ProxyKind, IpAddr),
     stream: impl AsyncRead + AsyncWrite,
     proxies: &Proxies,
     queries: &Arc<Queries>,
     backends: &mut Backends,
-) -> anyhow::Result<Infallible> {
+    must_end: impl Fn() -> bool,
+) -> anyhow::Result<()> {
     let (reader, mut writer) = tokio::io::split(stream);
     // The stream keeps a half-read frame while another branch of `select!` runs.
     let mut messages =
@@ -56,12 +58,19 @@ pub(super) async fn serve(
         let outgoing = tokio::select! {
             biased;
             _ = role.changed() => event(),
-            _ = ticks.tick() => event(),
+            _ = ticks.tick() => {
+                if must_end() && !logins.expects_proof(clock::now()) {
+                    return Ok(());
+                }
+                event()
+            }
             Ok((sender, database)) = definitions.recv() => (sender != number).then_some(FromAgent::Defined { database }),
             Some(answered) = waiting.join_next() => {
                 let (id, answer) = answered?;
                 let reply = match answer {
                     Answer::Reply(reply) => reply,
+                    // The proxy holds the client, and asks again on its next connection.
+                    Answer::Login(_) if must_end() => Reply::Unavailable,
                     Answer::Login(login) => logins.challenge(id, *login, clock::now()),
                 };
                 Some(FromAgent::Reply { id, reply })

@@ -15,6 +15,8 @@ use super::refusals::{RefusalLog, malformed};
 const MAX_LOGINS: usize = 1024;
 /// The default of PostgreSQL's `authentication_timeout`.
 const MAX_AGE: Duration = Duration::from_secs(60);
+/// A client computes its proof in milliseconds. After this time it has probably left.
+const TIME_FOR_PROOF: Duration = Duration::from_secs(2);
 
 pub(super) struct BegunLogin {
     pub(super) login: PendingLogin,
@@ -26,6 +28,10 @@ pub(super) struct BegunLogin {
 pub(super) struct PendingLogins(VecDeque<(u64, Instant, BegunLogin)>);
 
 impl PendingLogins {
+    pub(super) fn expects_proof(&self, now: Instant) -> bool {
+        self.0.back().is_some_and(|(_, at, _)| now.since(*at) < TIME_FOR_PROOF)
+    }
+
     pub(super) fn challenge(&mut self, id: u64, begun: BegunLogin, now: Instant) -> Reply {
         self.0.retain(|(known, at, _)| *known != id && now.since(*at) < MAX_AGE);
         if self.0.len() >= MAX_LOGINS {

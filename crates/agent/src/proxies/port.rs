@@ -170,7 +170,7 @@ async fn serve(
     number: u64,
     stream: TcpStream,
     (slot, known): (&ConnectionSlot, &KnownLimits),
-    mut tls: watch::Receiver<Option<PortTls>>,
+    tls: watch::Receiver<Option<PortTls>>,
     proxies: &Proxies,
     queries: &Arc<Queries>,
     backends: &mut Backends,
@@ -193,11 +193,9 @@ async fn serve(
         (ProxyKind::Service, &known.of_service, None)
     };
     slot.move_to(limit);
-    let replaced = |tls: &Option<PortTls>| tls.as_ref().is_some_and(|tls| tls.authorities != authorities);
-    tokio::select! {
-        ended = connection::serve((number, kind, from), stream, proxies, queries, backends) => return ended,
-        _ = tls.wait_for(replaced) => {}
-    }
+    let are_authorities_replaced = || tls.borrow().as_ref().is_some_and(|tls| tls.authorities != authorities);
+    connection::serve((number, kind, from), stream, proxies, queries, backends, are_authorities_replaced)
+        .await?;
     // The proxy is alive, and its new certificate can take minutes to arrive.
     backends.pids.clear();
     anyhow::bail!("the cluster's authorities have changed")

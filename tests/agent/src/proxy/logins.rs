@@ -4,13 +4,20 @@
 use std::net::Ipv4Addr;
 
 use anyhow::{Context as _, Result, ensure};
+use api::names;
+use jiff::Timestamp;
+use k8s_openapi::ByteString;
+use pki::Authority;
 use serde_json::json;
 use tokio_postgres::Config;
 use wire::proxy::{Phase, Reply, Request};
 
 use super::clients::{SqlClient, sqlstate};
 use super::fixture::{PASSWORD, ProxiedCluster, eventually};
+use super::raw_client::{RawClient, Security, V3_0, startup};
 use super::subscriber::Subscriber;
+use crate::objects::CLUSTER;
+use crate::test_cluster::WAIT_TIMEOUT;
 
 pub(super) async fn the_clients_address_is_judged(cluster: &ProxiedCluster) -> Result<()> {
     let hba = [
@@ -76,6 +83,58 @@ pub(super) async fn a_sidecar_serves_only_its_pod(cluster: &ProxiedCluster) -> R
     eventually("the side-car's end", async || Ok(sidecar.process.lock().unwrap().try_wait()?.is_some())).await
 }
 
+/// The agent ends its proxies' connections when the authorities change, and only that connection knows the challenge.
+pub(super) async fn a_login_outlives_a_change_of_authorities(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    let proxy = cluster.start_proxy(0, &[]).await?;
+    let mut idle = Subscriber::connect(cluster, "pg-0", 1).await?;
+    let mut stalling = Subscriber::connect(cluster, "pg-0", 2).await?;
+    stalling.leader(|leader| leader.phase == Phase::Open).await?;
+    ensure!(matches!(stalling.ask(begin_login("app")).await?, Reply::Challenge { .. }));
+
+    let mut client = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
+    client.send(&startup(V3_0, &[])).await?;
+    let change_authorities = async || {
+        trust_another_authority(cluster)?;
+        wait_until_closed(&mut idle).await
+    };
+    let greeting = client.authenticate_with_pause(change_authorities).await?;
+    ensure!(greeting.body(b'Z').is_some(), "the login has failed: {greeting:?}");
+    client.run("SELECT").await?;
+
+    // A proxy that may no longer be trusted gets no new challenge, and cannot stay by leaving a login unfinished.
+    let reply = stalling.ask(begin_login("app")).await;
+    ensure!(!matches!(reply, Ok(Reply::Challenge { .. })), "{reply:?}");
+    wait_until_closed(&mut stalling).await?;
+    ensure!(cluster.client().await?.text("SELECT current_user").await? == "app");
+    Ok(())
+}
+
+/// Takes the first step of a rotation, in which members trust both authorities.
+fn trust_another_authority(cluster: &ProxiedCluster) -> Result<()> {
+    let next = Authority::create("next", Timestamp::now())?;
+    let bundle = [cluster.authority.certificate_pem(), next.certificate_pem()].concat();
+    let mut secret = cluster.api.get("secrets", &names::peer_secret(CLUSTER)).context("no peer Secret")?;
+    secret["data"]["ca.crt"] = json!(ByteString(bundle.into_bytes()));
+    cluster.api.put("secrets", secret);
+    Ok(())
+}
+
+async fn wait_until_closed(proxy: &mut Subscriber) -> Result<()> {
+    let closed = async { while proxy.next_event().await.is_some() {} };
+    tokio::time::timeout(WAIT_TIMEOUT, closed).await.context("the agent keeps the proxy's connection")
+}
+
+fn begin_login(user: &str) -> Request {
+    Request::BeginLogin {
+        user: user.to_owned(),
+        database: "app".to_owned(),
+        client: Ipv4Addr::LOCALHOST.into(),
+        tls: true,
+        client_first_bare: "n=,r=abc".to_owned(),
+    }
+}
+
 /// Clients that never finish their login cost the agent a bounded amount of memory, and delay no event.
 pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Result<()> {
     const AT_ONCE: usize = 2000;
@@ -83,16 +142,9 @@ pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Resu
     cluster.start_leader().await?;
     let mut proxy = Subscriber::connect(cluster, "pg-0", 1).await?;
     let run = proxy.leader(|leader| leader.phase == Phase::Open).await?.run.context("no run")?;
-    let begin = |user: &str| Request::BeginLogin {
-        user: user.to_owned(),
-        database: "app".to_owned(),
-        client: Ipv4Addr::LOCALHOST.into(),
-        tls: true,
-        client_first_bare: "n=,r=abc".to_owned(),
-    };
     let (mut challenged, mut deferred) = (Vec::new(), 0);
     while challenged.len() < MORE_THAN_THE_LIMIT {
-        (0..AT_ONCE).try_for_each(|_| proxy.send(begin("app")))?;
+        (0..AT_ONCE).try_for_each(|_| proxy.send(begin_login("app")))?;
         proxy.send(Request::ConfirmRun(run))?;
         for _ in 0..=AT_ONCE {
             match proxy.next_reply().await? {
@@ -110,13 +162,13 @@ pub(super) async fn pending_logins_are_bounded(cluster: &ProxiedCluster) -> Resu
         (finish(oldest), "53300"),
         (finish(newest), "28P01"),
         (finish(newest), "53300"),
-        (begin("a\0b"), "28000"),
-        (begin(&"a".repeat(64)), "08P01"),
+        (begin_login("a\0b"), "28000"),
+        (begin_login(&"a".repeat(64)), "08P01"),
     ] {
         let reply = proxy.ask(request).await?;
         ensure!(matches!(&reply, Reply::Refused { sqlstate, .. } if sqlstate == expected), "{reply:?}");
     }
-    ensure!(matches!(proxy.ask(begin("app")).await?, Reply::Challenge { .. }));
+    ensure!(matches!(proxy.ask(begin_login("app")).await?, Reply::Challenge { .. }));
     let admin = cluster.admin().await?;
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE query LIKE 'WITH RECURSIVE account%'";
     eventually("the end of the idle session", async || Ok(admin.text(sessions).await? == "0")).await

@@ -168,6 +168,14 @@ impl RawClient {
     }
 
     pub(super) async fn authenticate(&mut self) -> Result<Answers> {
+        self.authenticate_with_pause(async || Ok(())).await
+    }
+
+    /// Runs `before_proof` between the server's challenge and the client's proof.
+    pub(super) async fn authenticate_with_pause(
+        &mut self,
+        mut before_proof: impl AsyncFnMut() -> Result<()>,
+    ) -> Result<Answers> {
         let (mechanism, binding) = match self.end_point.clone() {
             Some(end_point) => (SCRAM_SHA_256_PLUS, ChannelBinding::tls_server_end_point(end_point)),
             None => (SCRAM_SHA_256, ChannelBinding::unrequested()),
@@ -182,6 +190,7 @@ impl RawClient {
                 }
                 (b'R', [0, 0, 0, 11, challenge @ ..]) => {
                     scram.update(challenge)?;
+                    before_proof().await?;
                     self.send(&message(b'p', scram.message())).await?;
                 }
                 (b'R', [0, 0, 0, 12, signature @ ..]) => scram.finish(signature)?,
