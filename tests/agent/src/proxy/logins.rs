@@ -10,7 +10,7 @@ use k8s_openapi::ByteString;
 use pki::Authority;
 use serde_json::json;
 use tokio_postgres::Config;
-use wire::proxy::{Phase, Reply, Request};
+use wire::proxy::{Phase, Reply, Request, STATE_INTERVAL};
 
 use super::clients::{SqlClient, sqlstate};
 use super::fixture::{PASSWORD, ProxiedCluster, eventually};
@@ -96,7 +96,10 @@ pub(super) async fn a_login_outlives_a_change_of_authorities(cluster: &ProxiedCl
     client.send(&startup(V3_0, &[])).await?;
     let change_authorities = async || {
         trust_another_authority(cluster)?;
-        wait_until_closed(&mut idle).await
+        wait_until_closed(&mut idle).await?;
+        // Each connection has its own ticks, so the real proxy's would have ended only by now.
+        tokio::time::sleep(2 * STATE_INTERVAL).await;
+        Ok(())
     };
     let greeting = client.authenticate_with_pause(change_authorities).await?;
     ensure!(greeting.body(b'Z').is_some(), "the login has failed: {greeting:?}");
