@@ -265,8 +265,9 @@ impl World {
             self.report_violation(format!("R1: pg-{m} does {:?} and does not say why", decision.actions));
         }
         self.note_limits_of_decision(&view, &decision);
+        self.note_read_epoch(life, &view);
         for action in decision.actions.clone() {
-            self.judge_ordered(m, &view, &action);
+            self.judge_ordered(m, life, &view, &action);
             self.order_action(m, life, action);
         }
         self.feed_shadow(m, &view, &decision);

@@ -35,6 +35,11 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::diverged-copy-lags", Tier::Check, "--with asynchronous,pools --seeds 1 --from 10501"),
     ("protocol::passive-voter", Tier::Check, "--with pools,logical,volumes --seeds 1 --from 11641"),
     ("protocol::forgotten-win", Tier::Check, "--with proxies,pools,zones,volumes --seeds 1 --from 17592"),
+    (
+        "protocol::passive-after-restore",
+        Tier::Check,
+        "--with proxies,pools,logical,volumes --seeds 1 --from 1799031705053053",
+    ),
     ("protocol::mixed", Tier::Long, "--mixed --seeds 20000 --per-pair 200"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),

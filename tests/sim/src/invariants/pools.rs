@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ha::{Action, Boot, Bootstrap, MemberId, Names, Record, RecordView, ServerAction, Timeline, View};
+use ha::{Action, Boot, Bootstrap, Epoch, MemberId, Names, Record, RecordView, ServerAction, Timeline, View};
 
 use crate::dice::SECOND;
 use crate::major_upgrade::major_of;
@@ -22,6 +22,9 @@ pub(crate) struct PoolOracle {
     /// For each recorded timeline of each major, the ids of the WAL records that it continues.
     bases: BTreeMap<(u16, Timeline), Vec<u64>>,
     held: BTreeMap<usize, HeldCopy>,
+    /// For each run of an agent, the highest epoch that it has read. The agent goes by that one, even
+    /// if the record is restored to an older one before the promise has it.
+    read_epochs: BTreeMap<u64, Epoch>,
 }
 
 /// The copy of a held shadow, as it was after the last event.
@@ -68,11 +71,18 @@ impl World {
         }
     }
 
+    pub(crate) fn note_read_epoch(&mut self, life: u64, view: &View) {
+        let (Some(pools), Some(known)) = (&mut self.pools, known_record(view)) else { return };
+        let highest = pools.oracle.read_epochs.entry(life).or_insert(known.epoch);
+        *highest = known.epoch.max(*highest);
+    }
+
     /// Checks an action when it is ordered. Nobody adds a member to an electorate that it last heard in a
     /// passive life (M1). A passive life takes no step towards leading, and seals for no election (M3).
-    pub(crate) fn judge_ordered(&mut self, m: usize, view: &View, action: &Action) {
+    pub(crate) fn judge_ordered(&mut self, m: usize, life: u64, view: &View, action: &Action) {
         let Some(pools) = &self.pools else { return };
         let known = known_record(view);
+        let read_epoch = pools.oracle.read_epochs.get(&life).copied();
         if let (Action::Swap(swap), Some(known)) = (action, known) {
             let is_new = |id: &&MemberId| {
                 known.electorates.iter().all(|old| old.leader != **id && !old.members.contains(*id))
@@ -94,7 +104,8 @@ impl World {
             ) => true,
             // Without a readable record, the agent may go by one that only its memory has.
             Action::Server(ServerAction::Seal { below }) => {
-                matches!(view.record, RecordView::Known { .. }) && known.is_some_and(|it| *below > it.epoch)
+                matches!(view.record, RecordView::Known { .. })
+                    && read_epoch.is_some_and(|read| *below > read)
             }
             Action::Server(_) => false,
         };
