@@ -8,6 +8,7 @@
 //! file are not measured again, so a long benchmark can be run in parts. The report and its charts are made
 //! from that file alone.
 
+mod busy;
 mod foreign_objects;
 mod isolated;
 mod line;
@@ -19,6 +20,7 @@ mod patroni;
 mod peer;
 mod picture;
 mod plain;
+mod rejoin;
 mod repetition;
 mod series;
 mod slices;
@@ -120,8 +122,8 @@ pub(crate) async fn run(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
     }
     ensure!(
         !Peer::list(&arguments.peer).contains(&Peer::Plain)
-            || (arguments.then.is_none() && arguments.under.is_none() && !arguments.more_clients),
-        "the peer plain fails over once, for one client; leave out --then, --under and --more-clients"
+            || (arguments.then.is_none() && !arguments.more_clients),
+        "the peer plain fails over once, for one client; leave out --then and --more-clients"
     );
     let build = Box::pin(series::alternate(world, &faults, &settings, arguments)).await?;
     print_report(arguments, Some(build))

@@ -33,7 +33,7 @@ pub(crate) use disk::{MemberDisk, pin_claim};
 pub(crate) use fault::{Expected, Fault, FaultSequence};
 pub(crate) use links::{block_store, silence_dns};
 pub(crate) use operator::crash_operator;
-pub(crate) use processes::{exec, kill_container};
+pub(crate) use processes::{exec, exec_within, kill_container};
 pub(crate) use victim::{OperatorDeployment, Victim};
 pub(crate) use volumes::SmallDisk;
 

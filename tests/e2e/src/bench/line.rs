@@ -15,6 +15,7 @@ use serde_json::Value;
 
 use super::isolated::Isolated;
 use super::machine::Machine;
+use super::rejoin::Rewound;
 use super::timeline::FaultTimeline;
 use super::unknown::Cause;
 
@@ -81,6 +82,15 @@ pub(crate) struct ResultLine {
     /// measurement covers the period from the injection of the fault until writes resume. For a fault that
     /// must not cause a failover, the period ends when the fault does.
     pub(crate) gap_ms: BTreeMap<String, u64>,
+    /// The longest such time before the fault, under a busy load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) calm_gap_ms: Option<u64>,
+    /// The bytes that the old primary's pod received until the cluster had healed, under a busy load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) received_bytes: Option<u64>,
+    /// The part of them that a rewind copied. Only Matriarch tells.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) rewound: Option<Rewound>,
     /// The parts of the gap of new connections.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(crate) steps_ms: BTreeMap<String, u64>,

@@ -1,6 +1,6 @@
-//! Background load during a benchmark's fault: other clients, a lagging standby, or dirty pages.
+//! Background load during a benchmark's fault: other clients, a lagging standby, dirty pages, or a busy database.
 //!
-//! Matriarch and Patroni get the same load. It comes from a separate pod that runs `pgbench` or `psql` from
+//! All systems get the same load. It comes from a separate pod that runs `pgbench` or `psql` from
 //! the primary's container image.
 
 use std::time::Duration;
@@ -11,6 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kube::api::{LogParams, PostParams};
 use serde_json::{Value, json};
 
+use super::busy;
 use super::system::System;
 use crate::cluster::Cluster;
 use crate::faults::{self, Victim};
@@ -26,11 +27,15 @@ pub(crate) enum BackgroundLoad {
     Backlog,
     /// 8 GB of dirty pages on the primary.
     DirtyPages,
+    /// 500 MB in 2000 tables and 8 MB/s of WAL, during a spread checkpoint and until all members are back.
+    Busy,
+    /// The same with 5 GB in 20 000 tables. Matriarch has two members.
+    BusyLarge,
 }
 
 const BACKLOG_DURATION: Duration = Duration::from_secs(120);
 /// Timeout for creating the data and starting the load. Only a hang takes this long.
-const START_TIMEOUT: Duration = Duration::from_secs(600);
+const START_TIMEOUT: Duration = Duration::from_secs(1200);
 /// The load's pod prints this text once the load has started. `pgbench` prints it every second.
 const READY_MARKER: &str = "progress:";
 
@@ -50,28 +55,49 @@ impl BackgroundLoad {
             Self::Pgbench => "pgbench",
             Self::Backlog => "backlog",
             Self::DirtyPages => "dirty-pages",
+            Self::Busy => "busy",
+            Self::BusyLarge => "busy-large",
         }
     }
 
-    /// The PostgreSQL parameters that this load needs, under both Matriarch and Patroni.
+    /// The number of tables, if the load is that of a busy database.
+    fn busy_tables(self) -> Option<u32> {
+        match self {
+            Self::Pgbench | Self::Backlog | Self::DirtyPages => None,
+            Self::Busy => Some(2000),
+            Self::BusyLarge => Some(20_000),
+        }
+    }
+
+    pub(crate) fn is_busy(self) -> bool {
+        self.busy_tables().is_some()
+    }
+
+    /// The PostgreSQL parameters that this load needs, in every system.
     pub(crate) fn parameters(self) -> Value {
         match self {
             Self::Pgbench | Self::Backlog => json!({"max_wal_size": "4GB"}),
             Self::DirtyPages => {
                 json!({"shared_buffers": "9GB", "max_wal_size": "32GB", "checkpoint_timeout": "1h"})
             }
+            Self::Busy | Self::BusyLarge => {
+                json!({"shared_buffers": "512MB", "min_wal_size": "1GB", "max_wal_size": "2GB"})
+            }
         }
     }
 
     pub(crate) fn spec(self) -> Value {
         let postgres = json!({"parameters": self.parameters()});
-        if self != Self::DirtyPages {
-            return json!({"postgres": postgres});
-        }
-        // Use only two members: a standby has as many dirty pages as the primary, and all members share the
-        // memory of one machine.
         let resources = json!({"requests": {"cpu": "100m", "memory": "1Gi"}});
-        json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": {"size": "100Gi"}})
+        let storage = json!({"size": "100Gi"});
+        match self {
+            Self::Pgbench | Self::Backlog => json!({"postgres": postgres}),
+            Self::Busy => json!({"postgres": postgres, "resources": resources, "storage": storage}),
+            // Use only two members, because all members share the memory and the disk of one machine.
+            Self::DirtyPages | Self::BusyLarge => {
+                json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": storage})
+            }
+        }
     }
 
     /// Starts the load, and returns when everything is ready for injecting the fault.
@@ -110,8 +136,17 @@ impl BackgroundLoad {
     }
 
     fn manifest(self, cluster: &Cluster, pod: &str, node: &str, image: &str) -> Value {
-        let script = if self == Self::DirtyPages { DIRTY_PAGES } else { PGBENCH };
+        let script = match self {
+            Self::Pgbench | Self::Backlog => PGBENCH,
+            Self::DirtyPages => DIRTY_PAGES,
+            Self::Busy | Self::BusyLarge => busy::SCRIPT,
+        };
         let secret = names::app_secret(&cluster.name);
+        let mut variables = vec![
+            json!({"name": "URI", "valueFrom": {"secretKeyRef": {"name": secret, "key": "libpq-uri"}}}),
+            json!({"name": "PGSSLROOTCERT", "value": "/app/ca.crt"}),
+        ];
+        variables.extend(self.busy_tables().into_iter().flat_map(busy::variables));
         json!({
             "metadata": {"name": pod, "labels": {"app": "matriarch-load"}},
             "spec": restricted_pod_spec(&json!({
@@ -124,10 +159,7 @@ impl BackgroundLoad {
                     "image": image,
                     "imagePullPolicy": "IfNotPresent",
                     "command": ["sh", "-c", script],
-                    "env": [
-                        {"name": "URI", "valueFrom": {"secretKeyRef": {"name": secret, "key": "libpq-uri"}}},
-                        {"name": "PGSSLROOTCERT", "value": "/app/ca.crt"},
-                    ],
+                    "env": variables,
                     "securityContext": {"allowPrivilegeEscalation": false, "capabilities": {"drop": ["ALL"]}},
                     "volumeMounts": [{"name": "app", "mountPath": "/app", "readOnly": true}],
                 }],

@@ -13,6 +13,9 @@ pub(crate) fn page(lines: &[ResultLine]) -> String {
     let mut out = format!("## Longest time without an acknowledged write\n\n{}", table::table(lines));
     let _ =
         write!(out, "\n## Where the pause of new connections goes: medians in ms\n\n{}", table::steps(lines));
+    if let Some(table) = table::busy(lines) {
+        let _ = write!(out, "\n## A busy database: medians\n\n{table}");
+    }
     let _ = write!(out, "\n## What became of the commits\n\n{}", table::commits(lines));
     if let Some(table) = table::isolated(lines) {
         let _ = write!(out, "\n## Acknowledged on the side that was cut off\n\n{table}");

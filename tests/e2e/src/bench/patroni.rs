@@ -22,7 +22,7 @@ use super::load::BackgroundLoad;
 use super::objects::WatchedObjects;
 use super::system::{LeaderView, MEMBERS, System};
 use crate::client::ClientPod;
-use crate::cluster::{Cluster, HEAL_TIMEOUT};
+use crate::cluster::Cluster;
 use crate::faults::{Expected, Fault, Victim};
 use crate::wait;
 use crate::world::E2eWorld;
@@ -163,8 +163,8 @@ impl<S: Setting> System for Patroni<S> {
         self.victim(&PatroniState::read(world, &self.cluster.namespace, NAME).await?)
     }
 
-    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()> {
-        wait::until("one primary, and everything agrees", HEAL_TIMEOUT, async || {
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod, timeout: Duration) -> Result<()> {
+        wait::until("one primary, and everything agrees", timeout, async || {
             let state = PatroniState::read(world, &self.cluster.namespace, NAME).await?;
             let route = state::route(world, &self.cluster.namespace, NAME).await?;
             if let Some(why) = state.deficiency(MEMBERS, &route) {

@@ -1,6 +1,7 @@
 //! The floor of the failover benchmark: three servers with quorum commit and TLS, but no election, fencing or route.
 //! The client promotes a standby (`tests/client/src/promotion.rs`). Afterwards the old primary is cloned anew.
 
+use std::fmt::Write as _;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
@@ -16,8 +17,8 @@ use super::load::BackgroundLoad;
 use super::objects::WatchedObjects;
 use super::system::{LeaderView, MEMBERS, System};
 use crate::client::ClientPod;
-use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
-use crate::faults::{Expected, Fault, Victim, exec};
+use crate::cluster::{Cluster, FORM_TIMEOUT};
+use crate::faults::{Expected, Fault, Victim, exec, exec_within};
 use crate::snapshot::MemberPod;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
@@ -27,12 +28,16 @@ const NAME: &str = "pg";
 const PGDATA: &str = "/var/lib/postgresql/data/pgdata";
 const INITDB: &str =
     "initdb --username=app --pwfile=/etc/app/password --locale=C.UTF-8 --data-checksums --wal-segsize=4";
-const START: &str = "pg_ctl start --log=/tmp/log --options=--config-file=/etc/plain/postgresql.conf";
+const START: &str =
+    "pg_ctl start --timeout=600 --log=/tmp/log --options=--config-file=/etc/plain/postgresql.conf";
+
+/// A clone of a busy database takes minutes.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(600);
 
 pub(crate) struct Plain(Cluster);
 
 impl System for Plain {
-    async fn form(world: &E2eWorld, _settings: &Value, _under: Option<BackgroundLoad>) -> Result<Self> {
+    async fn form(world: &E2eWorld, _settings: &Value, under: Option<BackgroundLoad>) -> Result<Self> {
         let this = Self(Cluster {
             namespace: world.namespace("plain").await?,
             name: NAME.to_owned(),
@@ -40,7 +45,14 @@ impl System for Plain {
             write_service: NAME.to_owned(),
             read_service: NAME.to_owned(),
         });
-        for object in secrets(&this.0)?.into_iter().chain(manifests(OBJECTS)?) {
+        for mut object in secrets(&this.0)?.into_iter().chain(manifests(OBJECTS)?) {
+            if let (Some(Value::String(file)), Some(load)) =
+                (object.pointer_mut("/data/postgresql.conf"), under)
+            {
+                for (name, value) in load.parameters().as_object().into_iter().flatten() {
+                    writeln!(file, "{name} = '{}'", value.as_str().unwrap_or_default())?;
+                }
+            }
             create_one(world, &this.0.namespace, object).await?;
         }
         wait::until("the pods run", FORM_TIMEOUT, async || {
@@ -104,7 +116,7 @@ impl System for Plain {
         Ok(Victim { pgdata: PGDATA.to_owned(), objects: None, ..victim })
     }
 
-    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()> {
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod, timeout: Duration) -> Result<()> {
         let (old, mut promoted) = (self.labelled_primary(world).await?, None);
         for member in self.members(world).await?.into_iter().filter(|it| it.role.is_none()) {
             if self.sql(world, &member, "SELECT pg_is_in_recovery()").await? == "f" {
@@ -115,7 +127,8 @@ impl System for Plain {
         self.label(world, &old, None).await?;
         self.label(world, &promoted, Some(ROLE_MASTER)).await?;
         self.clone_primary(world, &promoted, &old).await?;
-        wait::until("the Service leads to the primary", HEAL_TIMEOUT, async || {
+        self.wait_until_whole(world, timeout).await?;
+        wait::until("the Service leads to the primary", timeout, async || {
             let reached = client.ask(world, &self.0.write_host()).await?;
             wait::when(reached.server == promoted.ip, || format!("{reached:?}"))
         })
@@ -130,7 +143,7 @@ impl System for Plain {
 
     /// Like our leader, the primary first writes a checkpoint, so that the last one is short.
     async fn switch_over(&self, world: &E2eWorld, leader: &Victim) -> Result<()> {
-        self.sql(world, &self.labelled_primary(world).await?, "CHECKPOINT").await?;
+        self.run(world, &leader.pod, "psql --host=/tmp --command=CHECKPOINT postgres").await?;
         self.run(world, &leader.pod, "pg_ctl stop --mode=fast").await
     }
 }
@@ -163,7 +176,8 @@ impl Plain {
     }
 
     async fn run(&self, world: &E2eWorld, pod: &str, command: &str) -> Result<()> {
-        exec(world, &self.0.namespace, pod, &command.split(' ').collect::<Vec<_>>()).await.map(drop)
+        let command: Vec<_> = command.split(' ').collect();
+        exec_within(world, &self.0.namespace, pod, &command, COMMAND_TIMEOUT).await.map(drop)
     }
 
     async fn sql(&self, world: &E2eWorld, member: &MemberPod, statement: &str) -> Result<String> {

@@ -15,12 +15,13 @@ use super::isolated::IsolatedClient;
 use super::line::{DEFAULT_AWAY_S, ResultLine};
 use super::load::{BackgroundLoad, LoadPod};
 use super::machine::Machine;
+use super::rejoin::{self, Rewound};
 use super::system::System;
 use super::timeline::{self, ViewHistory};
 use super::unknown::Proxies;
 use super::{speed, steps};
 use crate::client::{ClientOptions, ClientPod, Judgement, Verdict};
-use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT, merge};
+use crate::cluster::{FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT, merge};
 use crate::faults::{self, Expected, Fault, FaultSequence, MemberDisk, Victim};
 use crate::judge;
 use crate::wait;
@@ -28,6 +29,8 @@ use crate::world::{E2eWorld, now};
 
 /// How long clients write before the fault. The gap can only be measured from an earlier write.
 const LEAD_TIME: Duration = Duration::from_secs(2);
+/// The same under a busy load, where this time also shows how long writes pause without a fault.
+const BUSY_LEAD_TIME: Duration = Duration::from_secs(20);
 /// How long the chart of a repetition (`picture.rs`) continues after writes have resumed.
 const PICTURE_TAIL_MICROS: u64 = 10_000_000;
 
@@ -67,6 +70,10 @@ impl Conditions {
             machine: self.machine.clone(),
             ..ResultLine::default()
         }
+    }
+
+    fn is_busy(&self) -> bool {
+        self.under.is_some_and(BackgroundLoad::is_busy)
     }
 
     /// The settings of the system that gets this fault. Only a hung volume needs a loop device, whose slower
@@ -143,7 +150,8 @@ pub(crate) async fn measure_once<S: System>(
         let client = ClientPod::start(world, system.cluster(), &options).await?;
         let isolated =
             IsolatedClient::start(world, system.cluster(), fault, &victim, conditions.more_clients).await?;
-        tokio::time::sleep(LEAD_TIME).await;
+        let began = now();
+        tokio::time::sleep(if conditions.is_busy() { BUSY_LEAD_TIME } else { LEAD_TIME }).await;
         let mut line = ResultLine {
             fault: FaultSequence { first: fault, then: conditions.then }.name(),
             at: Timestamp::now().to_string(),
@@ -151,6 +159,11 @@ pub(crate) async fn measure_once<S: System>(
             from: victim.pod.clone(),
             ..conditions.line()
         };
+        let mut received_before = None;
+        if conditions.is_busy() {
+            line.calm_gap_ms = gaps(&client.between(world, began, now()).await?).into_values().max();
+            received_before = Some(rejoin::received_bytes(world, &victim).await?);
+        }
         if let Some(load) = &load {
             load.release(world).await?;
         }
@@ -169,6 +182,7 @@ pub(crate) async fn measure_once<S: System>(
             observed: &observed,
             victim: &victim,
             proxies,
+            received_before,
             term,
             at,
         };
@@ -195,6 +209,8 @@ struct InjectedFault<'a, S> {
     observed: &'a ViewHistory,
     victim: &'a Victim,
     proxies: Option<Proxies>,
+    /// The bytes that the victim had received at the fault, if they are measured.
+    received_before: Option<u64>,
     /// The term in which the fault was injected.
     term: u64,
     /// The time of the injection, in microseconds since 1970.
@@ -206,7 +222,7 @@ impl<S: System> InjectedFault<'_, S> {
         &self,
         mut client: ClientPod,
         isolated: Option<IsolatedClient>,
-        load: Option<LoadPod>,
+        mut load: Option<LoadPod>,
         line: &mut ResultLine,
         problems: &mut Vec<String>,
     ) {
@@ -219,17 +235,25 @@ impl<S: System> InjectedFault<'_, S> {
         let mended = self.wait_for_effect(&client, expected, problems).await;
         let mut note = |outcome| note_error(problems, outcome);
         let over = now();
-        if let Some(load) = load {
+        let is_busy = self.conditions.is_busy();
+        if let Some(load) = load.take_if(|_| !is_busy) {
             note(load.end(world).await);
         }
         let start = Instant::now();
         note(faults::end_all(world).await.context("end the faults"));
-        let healed = self.system.wait_until_healed(world, &client).await;
+        let timeout = if is_busy { HEAL_TIMEOUT * 5 } else { HEAL_TIMEOUT };
+        let healed = self.system.wait_until_healed(world, &client, timeout).await;
         if healed.is_ok() {
             line.whole_ms = Some(now().saturating_sub(self.at) / 1000);
             line.healed_ms = u64::try_from(start.elapsed().as_millis()).ok();
         }
         note(healed);
+        if let Err(error) = self.count_rejoin(line).await {
+            eprintln!("warning: the bytes that the old primary received are unknown: {error:#}");
+        }
+        if let Some(load) = load {
+            note(load.end(world).await);
+        }
         note(client.wait_until_resumed(world, now()).await.map(drop));
         let window = FaultTimes { fault: self.at, over, healed: now() };
         if expected == Expected::Nothing {
@@ -264,6 +288,14 @@ impl<S: System> InjectedFault<'_, S> {
         if line.lost > 0 {
             note_error(problems, self.check_reported_loss(line).await);
         }
+    }
+
+    async fn count_rejoin(&self, line: &mut ResultLine) -> Result<()> {
+        let Some(before) = self.received_before else { return Ok(()) };
+        line.received_bytes = rejoin::received_bytes(self.world, self.victim).await?.checked_sub(before);
+        let logs = steps::read_logs(self.world, &self.victim.namespace, self.at..now()).await?;
+        line.rewound = Rewound::find(&logs);
+        self.save_logs(&format!("{}-rejoin", line.at), &logs)
     }
 
     fn faults(&self) -> FaultSequence {
@@ -358,12 +390,13 @@ impl<S: System> InjectedFault<'_, S> {
     }
 
     async fn wait_for_term_after(&self, term: u64) -> Result<()> {
-        // Wait longer under `DirtyPages`: the primary writes all dirty pages before it switches over.
-        let timeout = if self.conditions.under == Some(BackgroundLoad::DirtyPages) {
-            HANG_LIMIT * 10
-        } else {
-            HANG_LIMIT
-        };
+        // Wait longer with many dirty pages, which the primary writes before it switches over.
+        let timeout =
+            if self.conditions.under == Some(BackgroundLoad::DirtyPages) || self.conditions.is_busy() {
+                HANG_LIMIT * 10
+            } else {
+                HANG_LIMIT
+            };
         wait::until("a later term that is open", timeout, async || {
             wait::when(self.observed.opened_after(term).is_some(), || format!("{:?}", self.observed.last()))
         })
@@ -411,9 +444,13 @@ impl<S: System> InjectedFault<'_, S> {
             return Ok(());
         }
         line.steps_ms = steps::split(&logs, &line.to, pause);
+        self.save_logs(&line.at, &logs)
+    }
+
+    fn save_logs(&self, name: &str, logs: &[steps::MemberLogLine]) -> Result<()> {
         let lines: Vec<_> = logs.iter().map(|it| format!("{} {}\n", it.member, it.text)).collect();
         std::fs::create_dir_all(&self.conditions.logs)?;
-        Ok(std::fs::write(self.conditions.logs.join(format!("{}.log", line.at)), lines.concat())?)
+        Ok(std::fs::write(self.conditions.logs.join(format!("{name}.log")), lines.concat())?)
     }
 }
 

@@ -94,7 +94,7 @@ pub(crate) trait System: Sized {
 
     /// Waits after a fault until the record, the role labels, the write Service and the PostgreSQL servers
     /// all agree on the primary.
-    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()>;
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod, timeout: Duration) -> Result<()>;
 
     /// Derives the current view from the watched objects. Called whenever one of the objects changes.
     fn view(&self, objects: &WatchedObjects) -> Result<LeaderView>;
@@ -153,10 +153,8 @@ impl System for Matriarch {
         Ok(Victim { operator: Some(self.operator.clone()), ..victim })
     }
 
-    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod) -> Result<()> {
-        judge::wait_for_one_primary(world, &self.cluster, client, self.instances, HEAL_TIMEOUT)
-            .await
-            .map(drop)
+    async fn wait_until_healed(&self, world: &E2eWorld, client: &ClientPod, timeout: Duration) -> Result<()> {
+        judge::wait_for_one_primary(world, &self.cluster, client, self.instances, timeout).await.map(drop)
     }
 
     fn view(&self, objects: &WatchedObjects) -> Result<LeaderView> {

@@ -90,6 +90,31 @@ pub(crate) fn steps(lines: &[ResultLine]) -> String {
     out
 }
 
+/// Renders the medians under a busy load. Returns `None` if no repetition had one.
+pub(crate) fn busy(lines: &[ResultLine]) -> Option<String> {
+    const MB: u64 = 1_000_000;
+    let mut out = String::from(
+        "| fault | system | pause ms | longest pause before the fault ms | until all stream s | received by the old primary MB | rewind: WAL MB | rewind: other MB |\n\
+         |---|---|---|---|---|---|---|---|\n",
+    );
+    let mut groups = grouped(lines);
+    groups.retain(|(_, lines)| lines.iter().any(|line| line.calm_gap_ms.is_some()));
+    for ((series, fault), lines) in &groups {
+        let columns: [fn(&ResultLine) -> Option<u64>; 6] = [
+            ResultLine::longest_gap,
+            |line| line.calm_gap_ms,
+            |line| Some(line.whole_ms? / 1000),
+            |line| Some(line.received_bytes? / MB),
+            |line| Some(line.rewound?.wal_bytes / MB),
+            |line| Some(line.rewound?.other_bytes / MB),
+        ];
+        let medians =
+            columns.map(|value| shown(percentile(&sorted(lines.iter().copied().filter_map(value)), 50)));
+        let _ = writeln!(out, "| {fault} | {} | {} |", system(series), medians.join(" | "));
+    }
+    (!groups.is_empty()).then_some(out)
+}
+
 /// Renders what became of the clients' writes. The clients retry nothing, and no write is idempotent.
 pub(crate) fn commits(lines: &[ResultLine]) -> String {
     let mut out = String::from(

@@ -18,6 +18,16 @@ const EXEC_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Runs a command in a member's PostgreSQL container and returns its standard output.
 pub(crate) async fn exec(world: &E2eWorld, namespace: &str, pod: &str, command: &[&str]) -> Result<String> {
+    exec_within(world, namespace, pod, command, EXEC_TIMEOUT).await
+}
+
+pub(crate) async fn exec_within(
+    world: &E2eWorld,
+    namespace: &str,
+    pod: &str,
+    command: &[&str],
+    timeout: Duration,
+) -> Result<String> {
     let run = async {
         let parameters = AttachParams::default().container(names::CONTAINER).stdout(true).stderr(true);
         let mut process = world.api::<Pod>(namespace).exec(pod, command.iter().copied(), &parameters).await?;
@@ -49,9 +59,9 @@ pub(crate) async fn exec(world: &E2eWorld, namespace: &str, pod: &str, command: 
         }
         Ok(out)
     };
-    tokio::time::timeout(EXEC_TIMEOUT, run)
+    tokio::time::timeout(timeout, run)
         .await
-        .with_context(|| format!("{command:?} in {pod}: longer than {EXEC_TIMEOUT:?}"))?
+        .with_context(|| format!("{command:?} in {pod}: longer than {timeout:?}"))?
         .with_context(|| format!("{command:?} in {pod}"))
 }
 
