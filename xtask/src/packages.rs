@@ -10,7 +10,7 @@ use crate::cache::{Cache, Key};
 use crate::command;
 use crate::images::Architecture;
 
-pub(crate) const NEEDED: [&str; 14] = [
+pub(crate) const NEEDED: [&str; 15] = [
     "ca-certificates",
     "conntrack",
     "containernetworking-plugins",
@@ -23,6 +23,7 @@ pub(crate) const NEEDED: [&str; 14] = [
     "mmdebstrap",
     "nftables",
     "procps",
+    "strace",
     "util-linux",
     "xfsprogs",
 ];

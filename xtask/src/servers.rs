@@ -48,6 +48,9 @@ pub(crate) const REGRESSION_TESTS: &str = "MATRIARCH_REGRESSION_TESTS";
 /// This environment variable names a directory for the servers' data, which are otherwise in memory.
 pub(crate) const DISK: &str = "MATRIARCH_DISK";
 
+/// This environment variable tells the backup tests where the machine's `/usr` is, because the images lack `strace`.
+const HOST_PROGRAMS: &str = "MATRIARCH_HOST_PROGRAMS";
+
 /// Paths that are not unpacked: large files that no test needs, and `/dev`, which is mounted instead.
 const LEFT_OUT: [&str; 4] = ["./dev/*", "*/libLLVM*", "*/llvmjit*", "./var/lib/apt/*"];
 
@@ -118,6 +121,7 @@ fn provide_tools(root: &Path) -> Result<Vec<(&'static str, PathBuf)>> {
         (RELEASED, named(RELEASED), Path::new("/tmp/released")),
         (released_agent::PROGRAM, named(released_agent::PROGRAM), Path::new("/tmp/released-agent")),
         (REGRESSION_TESTS, named(REGRESSION_TESTS), Path::new("/tmp/regress")),
+        (HOST_PROGRAMS, named(PGBACKREST).map(|_| "/usr".into()), Path::new("/tmp/host")),
         ("TMPDIR", named(DISK), Path::new("/tmp/disk")),
     ] {
         if let Some(outside) = outside {

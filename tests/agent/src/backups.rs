@@ -7,6 +7,7 @@ mod identity;
 mod lag;
 mod last_wal;
 mod lifecycle;
+mod load;
 mod parallel;
 mod past;
 mod released;
@@ -25,7 +26,12 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 30] = [
+const TESTS: [(&str, Test); 35] = [
+    ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
+    ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
+    ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
+    ("load-delta-repair", |it| Box::pin(load::backup_is_restored_over_the_copy(it))),
+    ("load-restore-resumes", |it| Box::pin(load::restore_keeps_its_copy(it))),
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
@@ -58,7 +64,11 @@ const TESTS: [(&str, Test); 30] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 16] = [
+const LONG: [&str; 20] = [
+    "load-paced-checkpoints",
+    "load-catch-up",
+    "load-delta-repair",
+    "load-restore-resumes",
     "full-backup-is-lost",
     "secret-without-api-server",
     "secret-deleted-before-stop",

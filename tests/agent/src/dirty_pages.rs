@@ -25,13 +25,15 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     cluster.wait_for_roles("the switchover", "pg-1", None).await?;
     let successor = &cluster.member("pg-1").layout;
     wait_until(MEGABYTES, async || is_clean(successor).await).await?;
-    for member in &cluster.members {
-        until("a paced checkpoint in the log", || {
-            let log = member.log(true);
-            if log.contains("the paced checkpoint is done") { Ok(()) } else { Err(member.name.clone()) }
-        })
-        .await?;
-    }
+    ensure!(
+        cluster.member("pg-0").log(true).contains("the paced checkpoint is done"),
+        "the leader has hurried"
+    );
+    let log = cluster.member("pg-1").log(true);
+    let (_, as_primary) = log.split_once(r#""message":"promoted""#).unwrap_or_default();
+    let is_forced =
+        ["immediate", "fast"].iter().any(|it| as_primary.contains(&format!("checkpoint starting: {it}")));
+    ensure!(!as_primary.is_empty() && !is_forced, "the successor has hurried");
     cluster.writer.verify_rows(successor, None).await
 }
 

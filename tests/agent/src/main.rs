@@ -13,6 +13,7 @@ mod dirty_pages;
 mod faults;
 mod hba_secret;
 mod import;
+mod load;
 mod logical_slots;
 mod major_upgrade;
 mod parameters;

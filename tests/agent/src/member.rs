@@ -148,6 +148,7 @@ impl LocalMember {
             .env("KUBECONFIG", self.directory.join("kubeconfig"))
             .env("MATRIARCH_DECISION_LOG", self.decisions())
             .envs(steps)
+            .envs(std::env::var_os(under_test::TRACE).map(|directory| (under_test::TRACE, directory)))
             .envs(pool)
             .envs(released_agent.into_iter().flat_map(ReleasedAgent::variables))
             .envs(variables.iter().cloned())
@@ -208,11 +209,14 @@ impl LocalMember {
     }
 
     pub fn has_process_with(&self, argument: &str) -> bool {
-        let commands =
-            self.processes().into_iter().filter_map(|pid| fs::read(format!("/proc/{pid}/cmdline")).ok());
-        commands
-            .into_iter()
-            .any(|command| command.split(|byte| *byte == 0).any(|it| it == argument.as_bytes()))
+        self.process_with(argument).is_some()
+    }
+
+    pub fn process_with(&self, argument: &str) -> Option<i32> {
+        self.processes().into_iter().find(|pid| {
+            let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            command.split(|byte| *byte == 0).any(|it| it == argument.as_bytes())
+        })
     }
 
     /// The PID and the arguments of a program that the agent runs, such as `pg_receivewal`.
@@ -254,7 +258,7 @@ impl LocalMember {
         kill_process(agent.expect("the agent runs"), Signal::KILL).unwrap();
     }
 
-    fn processes(&self) -> Vec<i32> {
+    pub fn processes(&self) -> Vec<i32> {
         let all = fs::read_dir("/proc").unwrap().flatten();
         let pids = all.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
         let image = self.next_image.get();

@@ -13,7 +13,7 @@ use crate::faults::{
 };
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
-    authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
+    authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import, load,
     logical_slots, major_upgrade, parameters, passwords, pools, proxy, slow, strangers, subscriptions,
 };
 
@@ -36,6 +36,7 @@ pub(crate) fn main() -> ExitCode {
         full_volumes::trials(),
         disks::trials(),
         rejoin::trials(),
+        load::trials(),
         locked_catalog::trials(),
         separate_duties::trials(),
         pools::trials(),

@@ -3,7 +3,9 @@
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, ExitCode};
 use std::sync::Mutex;
 
 use agent::cli::{AgentCli, AgentMode};
@@ -15,6 +17,10 @@ use rustix::process::{Signal, getpid, kill_process};
 
 /// The environment variable with the path of the socket on which the test listens.
 pub const SOCKET: &str = "MATRIARCH_STEPS";
+/// The environment variable with a directory. There `strace` lists the files that the agent's main thread uses.
+pub const TRACE: &str = "MATRIARCH_TRACE";
+/// Where xtask mounts the machine's `/usr` for the backup tests.
+const HOST_PROGRAMS: &str = "/tmp/host";
 /// The test's answers to a reported step.
 pub const CONTINUE: u8 = b'g';
 pub const KILL_AGENT: u8 = b'k';
@@ -25,6 +31,10 @@ static TEST_CONNECTION: Mutex<Option<UnixStream>> = Mutex::new(None);
 pub fn main() -> ExitCode {
     let ended = match AgentCli::parse().mode {
         AgentMode::Run(config) => {
+            if let Some(directory) = std::env::var_os(TRACE) {
+                let error = with_tracer(Path::new(&directory)).exec();
+                panic!("strace does not run: {error}");
+            }
             if let Some(socket) = std::env::var_os(SOCKET) {
                 let mut test = UnixStream::connect(socket).unwrap();
                 writeln!(test, "{}", config.pod_name).unwrap();
@@ -44,6 +54,19 @@ pub fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// With `-D`, the agent keeps its process. Without `-f`, only its first thread is traced.
+fn with_tracer(directory: &Path) -> Command {
+    let libraries = format!("{HOST_PROGRAMS}/lib/{}-linux-gnu", std::env::consts::ARCH);
+    let is_loader = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().starts_with("ld-linux");
+    let mut strace =
+        Command::new(std::fs::read_dir(&libraries).unwrap().flatten().find(is_loader).unwrap().path());
+    strace.args(["--library-path", &libraries, &format!("{HOST_PROGRAMS}/bin/strace")]);
+    strace.args(["-D", "-e", "trace=%file", "-e", "signal=none", "-o"]);
+    strace.arg(directory.join(std::process::id().to_string())).env_remove(TRACE);
+    strace.arg(std::env::current_exe().unwrap()).args(std::env::args_os().skip(1));
+    strace
 }
 
 /// Programs that only read. Running one of them is not a step.

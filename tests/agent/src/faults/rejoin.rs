@@ -11,6 +11,7 @@ use postgres::Session;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
+use crate::load::execute;
 use crate::member::LocalMember;
 use crate::pools::checks::{holds, wait_for_writes, wait_until_current, wait_until_holds};
 use crate::suite::{NETWORK, on_new_cluster, trial, unless_hanging};
@@ -169,16 +170,12 @@ async fn switch_over(cluster: &TestCluster, from: &str, to: &str) -> Result<()> 
     wait_until_current(cluster, cluster.member(from)).await
 }
 
-fn successes(member: &LocalMember, act: &str) -> usize {
+pub(crate) fn successes(member: &LocalMember, act: &str) -> usize {
     member.log(true).matches(&format!(r#"succeeded","act":"{act}""#)).count()
 }
 
 async fn wait_for_success(member: &LocalMember, act: &str, before: usize) -> Result<()> {
     until(act, || if successes(member, act) > before { Ok(()) } else { Err("no success".to_owned()) }).await
-}
-
-async fn execute(member: &LocalMember, statement: &str) -> Result<()> {
-    Ok(Session::open(&member.layout, WAIT_TIMEOUT).await?.batch("run a test's SQL", statement).await?)
 }
 
 async fn query(member: &LocalMember, query: &'static str) -> Result<String> {
