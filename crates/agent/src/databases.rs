@@ -29,6 +29,8 @@ struct LastAttempt {
     report: Arc<Vec<Applied>>,
     /// The UIDs of the refused objects, ordered from least to most recently tried.
     refused: Vec<String>,
+    /// If the attempt ran out of time: what it worked on, and the results of the objects that it reached.
+    unfinished: Option<((u64, String), Vec<Applied>)>,
 }
 
 impl ManagedDatabases {
@@ -85,7 +87,19 @@ impl ManagedDatabases {
             complete_for: left.is_empty().then_some(complete_for),
             report: Arc::new(report),
             refused,
+            unfinished: None,
         };
+    }
+
+    /// Call this after [`Self::set_outcome`], so that the next attempt does not begin with the same objects.
+    pub(crate) fn keep_unfinished(&self, of: (u64, String), tried: Vec<Applied>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).unfinished = Some((of, tried));
+    }
+
+    /// The results with which an attempt for this run and version begins.
+    pub(crate) fn earlier_results(&self, wanted: &(u64, String)) -> Vec<Applied> {
+        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        last.unfinished.iter().filter(|(of, _)| of == wanted).flat_map(|(_, tried)| tried.clone()).collect()
     }
 }
 

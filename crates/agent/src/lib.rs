@@ -9,9 +9,11 @@
 //! - `archive` and `fetch` are PostgreSQL's `archive_command` and `restore_command`.
 //! - `next` runs the programs of the new major version during an upgrade, in a container of its own.
 //! - `record` prints the cluster's record.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests have no heartbeat"))]
 
 mod acts;
 mod backups;
+#[allow(clippy::disallowed_methods, reason = "other processes")]
 pub mod cli;
 pub mod clock;
 pub mod configuration;
@@ -25,6 +27,7 @@ mod proxies;
 pub mod reporting;
 mod routes;
 pub mod server;
+#[allow(clippy::disallowed_methods, reason = "another process")]
 pub mod supervisor;
 
 #[cfg(test)]

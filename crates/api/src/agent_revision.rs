@@ -167,6 +167,7 @@ capabilities! {
     StopReport: 5, Awaited, "report whether a stop has archived all WAL", [];
     SiteWarnings: 5, Awaited, "warn of passwords and limits that a takeover would change, and name the sites' directories", [];
     VanishedSecrets: 5, Awaited, "keep former backup keys, archive without Secrets, and change parameters while `hbaSecret` is missing", [];
+    LargeDatabases: 5, Awaited, "pace the checkpoints of backups and clones, catch up from the WAL archive, and keep no spare WAL files as a standby", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

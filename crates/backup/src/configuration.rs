@@ -173,8 +173,8 @@ pub(crate) fn render(
     out.line("repo1-block", "y", "blocks")?;
     out.line("compress-type", "zst", "the compression")?;
     out.line("process-max", &server.processes.max(1).to_string(), "the processes")?;
-    // Force a checkpoint, so that a backup does not wait for the next regular checkpoint.
-    out.line("start-fast", "y", "the start")?;
+    // A checkpoint at full speed would make commits wait. The agent paces the spread one.
+    out.line("start-fast", "n", "the start")?;
     // By default pgBackRest refuses `archive_mode = always`, because standbys would archive too. That mode is
     // safe here: every member runs `archive_command`, but only the leader passes files to pgBackRest (B3).
     out.line("archive-mode-check", "n", "the check")?;

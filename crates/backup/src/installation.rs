@@ -7,7 +7,8 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 
-use tokio::process::Command;
+use rustix::process::{Pid, Resource, Rlimit, prlimit, setpriority_process};
+use tokio::process::{Child, Command};
 
 use crate::error::Error;
 use crate::remote::RemoteIdentity;
@@ -26,22 +27,44 @@ const ENVIRONMENT: [(&str, &str); 4] =
 pub struct Installation {
     directory: PathBuf,
     session_options: String,
+    memory_limit: Option<u64>,
 }
 
 impl Installation {
     /// Returns `None` if the directory does not hold pgBackRest.
     pub fn at(directory: &Path) -> Option<Self> {
-        directory
-            .join(PROGRAM)
-            .is_file()
-            .then(|| Self { directory: directory.to_owned(), session_options: String::new() })
+        directory.join(PROGRAM).is_file().then(|| Self {
+            directory: directory.to_owned(),
+            session_options: String::new(),
+            memory_limit: None,
+        })
     }
 
     /// Sets `PGOPTIONS` for pgBackRest's sessions. They must turn the user's timeouts off, because such a session
     /// waits for a checkpoint, and is then idle while the files are copied.
     #[must_use]
     pub fn with_session_options(&self, session_options: String) -> Self {
-        Self { directory: self.directory.clone(), session_options }
+        Self { session_options, ..self.clone() }
+    }
+
+    /// Sets the memory limit of the container, of which a process of a backup may take half.
+    #[must_use]
+    pub fn within_memory(self, memory_limit: Option<u64>) -> Self {
+        Self { memory_limit, ..self }
+    }
+
+    /// Makes a process that has just started, and its later children, yield the processor and memory to PostgreSQL.
+    /// With cgroup v2 the kernel kills the whole container at its memory limit, so the backup must fail before that.
+    pub(crate) fn make_yield(&self, child: &Child) {
+        const NICE: i32 = 10;
+        const LEAST_MEMORY: u64 = 256 << 20;
+        let Some(pid) = child.id().and_then(|id| Pid::from_raw(id.cast_signed())) else { return };
+        // A sandbox may refuse any of these, and the backup must run all the same.
+        setpriority_process(Some(pid), NICE).ok();
+        std::fs::write(format!("/proc/{}/oom_score_adj", pid.as_raw_nonzero()), "1000").ok();
+        if let Some(most) = self.memory_limit.map(|limit| (limit / 2).max(LEAST_MEMORY)) {
+            prlimit(Some(pid), Resource::Data, Rlimit { current: Some(most), maximum: Some(most) }).ok();
+        }
     }
 
     /// Runs a pgBackRest server, through which clients can read this machine's files. The argument `client`
@@ -60,7 +83,9 @@ impl Installation {
         let mut server = self.command("server");
         server.args(["--no-config", "--log-level-file=off"]);
         server.args(options.iter().map(|(name, value)| format!("--{name}={value}")));
-        server.status().await.map_err(Error::Run)
+        let mut server = server.spawn().map_err(Error::Run)?;
+        self.make_yield(&server);
+        server.wait().await.map_err(Error::Run)
     }
 
     pub(crate) fn command(&self, command: &str) -> Command {

@@ -212,7 +212,12 @@ impl PgBackRest {
         program.arg(format!("--repo1-path={}", self.path));
         program.args((!self.is_encrypted).then_some("--repo1-cipher-type=none"));
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = program.spawn().map_err(Error::Run)?;
+        // The start waits until the program is loaded, which can take seconds on a busy disk.
+        let started = tokio::task::spawn_blocking(move || program.spawn()).await;
+        let mut child = started.map_err(std::io::Error::other).flatten().map_err(Error::Run)?;
+        if matches!(command, "backup" | "expire") {
+            self.installation.make_yield(&child);
+        }
         let (mut out, err) = (child.stdout.take(), child.stderr.take());
         let (mut answer, mut said) = (Vec::new(), VecDeque::new());
         let work = async {

@@ -5,5 +5,6 @@ pub mod durable;
 pub mod durable_file;
 pub mod extension_images;
 pub mod layout;
+pub mod off_thread;
 pub mod tablespaces;
 pub mod volume;

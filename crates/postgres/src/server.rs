@@ -24,10 +24,11 @@ use std::path::PathBuf;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::command::environment;
-use crate::command::rewind;
+use crate::command::{procfs, rewind};
 use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
+use crate::files::off_thread;
 use crate::server::session::{Session, SqlError};
 use crate::steps::{self, StepKind};
 
@@ -91,6 +92,18 @@ pub fn remove_stale_files(layout: &Layout) -> Result<(), ServerError> {
 pub fn postmaster_pid(layout: &Layout) -> Option<i32> {
     let text = std::fs::read_to_string(layout.data().join("postmaster.pid")).ok()?;
     text.lines().next()?.trim().parse().ok().filter(|pid| *pid > 1)
+}
+
+/// Lists the postmaster's children on another thread, because there may be thousands. `None` without a postmaster.
+pub(crate) async fn list_children(
+    layout: &Layout,
+    cluster_name: &str,
+) -> std::io::Result<Option<Vec<procfs::Child>>> {
+    let (layout, cluster_name) = (layout.clone(), cluster_name.to_owned());
+    off_thread::run(move || {
+        postmaster_pid(&layout).map(|pid| procfs::children(pid, &cluster_name)).transpose()
+    })
+    .await
 }
 
 /// The process id of the checkpointer, which writes the last checkpoint and the statistics during a shutdown.

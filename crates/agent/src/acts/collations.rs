@@ -16,7 +16,6 @@ use api::RefusedImage;
 use ha::StopMode;
 use postgres::Layout;
 use postgres::catalog::collations::{CollationSurvey, CollationVersions};
-use postgres::files::durable;
 use postgres::files::durable_file::DurableFile;
 use postgres::settings::session_libraries::find_login_failure;
 use serde::{Deserialize, Serialize};
@@ -41,8 +40,8 @@ impl CollationNote {
         DurableFile::new(layout.state_directory().join("collations.json"))
     }
 
-    fn load(layout: &Layout) -> Self {
-        let loaded = Self::file(layout).load().inspect_err(|error| {
+    async fn load(layout: &Layout) -> Self {
+        let loaded = Self::file(layout).read().await.inspect_err(|error| {
             tracing::warn!(
                 error = telemetry::report(error),
                 "collations are compared with the catalog instead"
@@ -53,7 +52,7 @@ impl CollationNote {
 
     async fn store(self, layout: &Layout) -> anyhow::Result<()> {
         let file = Self::file(layout);
-        Ok(durable::run_in_order(move || file.store(&self)).await??)
+        Ok(file.write(self).await?)
     }
 }
 
@@ -64,9 +63,9 @@ pub(crate) struct ImageCheck {
 }
 
 impl ImageCheck {
-    pub(crate) fn load(config: &AgentConfig) -> Self {
+    pub(crate) async fn load(config: &AgentConfig) -> Self {
         let is_pending = config.new_image.is_some()
-            && CollationNote::load(&config.layout()).passed_pod.as_ref() != Some(&config.pod_uid);
+            && CollationNote::load(&config.layout()).await.passed_pod.as_ref() != Some(&config.pod_uid);
         let missing = is_pending.then(extensions::find_missing_files).flatten();
         let refusal = missing
             .map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, extensions::MOUNTED_FIELD, &why)));
@@ -130,7 +129,7 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
     let versions = survey.unrecorded_versions();
     if !is_accepted(context, image) {
         let accept = format!("to use the image anyway, set spec.update.acceptCollationChangeOf to {image}");
-        if let Some(change) = survey.change_from(&CollationNote::load(layout).versions) {
+        if let Some(change) = survey.change_from(&CollationNote::load(layout).await.versions) {
             tracing::warn!(?change, "the new image is refused for its collations");
             let message = format!("{change}; {accept}, and then follow docs/reference/collations.md");
             let refused = RefusedImage { image: image.to_owned(), pod_uid, message: message.clone() };
@@ -155,14 +154,14 @@ mod tests {
     use super::*;
     use crate::samples::{assert_kept, samples, text};
 
-    #[test]
-    fn released_notes_are_read() {
+    #[tokio::test]
+    async fn released_notes_are_read() {
         let mut found = 0;
         for volume in samples("volumes") {
             let sample = volume.join("matriarch/collations.json");
             if sample.exists() {
                 let note: CollationNote = assert_kept(&sample, &text(&sample));
-                assert_eq!(CollationNote::load(&Layout::new(&volume)), note);
+                assert_eq!(CollationNote::load(&Layout::new(&volume)).await, note);
                 found += 1;
             }
         }

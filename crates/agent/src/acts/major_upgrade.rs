@@ -21,6 +21,7 @@ use std::time::Duration;
 
 use ha::{AttemptStep, ConvertedCopy, Record, UpgradeProgress};
 use postgres::Layout;
+use postgres::files::off_thread;
 use postgres::upgrade::{self, PreparedDirectory, Proof, VolumeFitness};
 use tokio::sync::watch;
 
@@ -90,8 +91,10 @@ impl SharedUpgrade {
     }
 
     /// Shows `upgrade.json` to the protocol, and returns whether it exists. A cancelled act may have stored it.
-    fn read_marker(&self, layout: &Layout) -> anyhow::Result<bool> {
-        let converted = upgrade::load_marker(layout)?
+    async fn read_marker(&self, layout: &Layout) -> anyhow::Result<bool> {
+        let layout = layout.clone();
+        let converted = off_thread::run(move || upgrade::load_marker(&layout))
+            .await?
             .map(|marker| ConvertedCopy { major: marker.major, system_identifier: marker.system_identifier });
         self.update(|state| state.converted = converted);
         Ok(converted.is_some())
@@ -99,13 +102,15 @@ impl SharedUpgrade {
 }
 
 /// Finds out what an earlier agent process has left. Call this before the first view.
-pub(crate) fn start(context: &Arc<Context>) -> anyhow::Result<()> {
+pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
     let Context { server, upgrade: shared, .. } = &**context;
     let led_attempt = |record: Record| record.upgrade.is_some() && record.names(&context.member());
     let may_have_converted = context.promise.get().last_record.is_some_and(led_attempt)
         && server.postmaster.current_state().pid().is_none();
-    shared.update(|state| state.needs_revert = may_have_converted || upgrade::is_disabled(&server.layout));
-    if !shared.read_marker(&server.layout)? {
+    let layout = server.layout.clone();
+    let is_disabled = off_thread::run(move || upgrade::is_disabled(&layout)).await;
+    shared.update(|state| state.needs_revert = may_have_converted || is_disabled);
+    if !shared.read_marker(&server.layout).await? {
         tokio::spawn(outcome::remove_former_directory(server.layout.clone()));
     }
     tokio::spawn(watch_volume(Arc::clone(context)));

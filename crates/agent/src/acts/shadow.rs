@@ -16,7 +16,7 @@ use anyhow::{Context as _, bail, ensure};
 use api::PoolRole;
 use ha::{Instant, Lsn, Position, Upstream};
 use jiff::Timestamp;
-use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::replication::spool::release::ReleasePoint;
 use postgres::replication::spool::search::Search;
 use postgres::replication::spool::{self, Spool};
@@ -108,7 +108,7 @@ pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
     }
     // Without its release point the spool means nothing, so PostgreSQL need not wait for the large files.
     let (layout, point) = (context.server.layout.clone(), context.server.layout.release_point());
-    durable::run_in_order(move || durable::remove(&point)).await??;
+    off_thread::remove(point).await?;
     tokio::task::spawn_blocking(move || match spool::discard(&layout) {
         Ok(true) => tracing::info!("deleted the spool of a former shadow"),
         Ok(false) => {}

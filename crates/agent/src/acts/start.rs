@@ -15,6 +15,7 @@ use postgres::command::controldata::ControlData;
 use postgres::command::stall::{poll_interval, run_unless_stalled};
 use postgres::failover::standby_mode::{prepare_primary_start, prepare_standby_start};
 use postgres::files::binaries::Binaries;
+use postgres::files::off_thread;
 use postgres::server::session::ConnectError;
 use postgres::settings::{GateState, ServerTls, floors};
 
@@ -140,14 +141,15 @@ pub(super) async fn start_primary(
 
 async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, ControlData)> {
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    ensure!(context.server.layout.has_data(), "there is no data directory");
+    ensure!(context.server.layout.finds_data().await, "there is no data directory");
     if let Some(refused) = collations::refusal(context) {
         bail!("{}", refused.message);
     }
+    let is_dirty = off_thread::exists(context.server.layout.rewind_marker()).await;
     let promise = context.promise.get();
     ensure!(promise.bootstrap != Bootstrap::Empty, "the data directory was never completed");
     ensure!(
-        !promise.rewinding && !postgres::command::rewind::is_dirty(&context.server.layout),
+        !promise.rewinding && !is_dirty,
         "a rewind of this directory was interrupted: it must not be started",
     );
     wait_for_certificate(&context.cluster_config.server_tls()).await?;
@@ -167,6 +169,7 @@ async fn ensure_startable(context: &Context) -> anyhow::Result<(Binaries, Contro
 
 /// A new pod reads its certificate from the API server. Without it PostgreSQL would exit, and changed
 /// parameters would be blamed for that.
+#[allow(clippy::disallowed_methods, reason = "the files are in memory")]
 async fn wait_for_certificate(tls: &ServerTls) -> anyhow::Result<()> {
     let began = clock::now();
     while ![&tls.certificate, &tls.key, &tls.authority].iter().all(|path| path.exists()) {
@@ -218,7 +221,8 @@ pub(super) async fn launch_with_parameters(
     let layout = context.server.layout.clone();
     postgres::files::durable::run_in_order(move || postgres::server::remove_stale_files(&layout)).await??;
     Box::pin(launched::note_parameters(&context.server.layout, parameters)).await;
-    let command = postgres::server::StartCommand::new(binaries, &context.server.layout)?;
+    let (programs, layout) = (binaries.clone(), context.server.layout.clone());
+    let command = off_thread::run(move || postgres::server::StartCommand::new(&programs, &layout)).await?;
     let text =
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));
     let mut args = command.args.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
@@ -253,7 +257,8 @@ pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
 /// Waits until a session opens, or until a standby has rejected connections for `STANDBY_START_WAIT`. Fails
 /// if the server exits.
 async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
-    let (began, is_standby) = (clock::now(), context.server.layout.standby_signal().exists());
+    let (began, is_standby) =
+        (clock::now(), off_thread::exists(context.server.layout.standby_signal()).await);
     let mut state = context.server.postmaster.watch_state();
     loop {
         if context.server.postmaster.current_state().pid().is_none() {
@@ -276,7 +281,9 @@ async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
             {
                 return Ok(());
             }
-            Err(ConnectError::Timeout(_) | ConnectError::Failed(_)) if context.server.detect_lockout() => {
+            Err(ConnectError::Timeout(_) | ConnectError::Failed(_))
+                if context.server.detect_lockout().await =>
+            {
                 return Ok(());
             }
             Err(ConnectError::Failed(error)) => return Err(error).context("opening the first session"),

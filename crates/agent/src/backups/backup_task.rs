@@ -8,6 +8,7 @@ use api::backups::BackupRequest;
 use backup::{Info, PgBackRest, RetentionPolicy};
 use ha::{Epoch, MemberName, Timeline};
 use jiff::Timestamp;
+use postgres::server::checkpoint::pace_awaited_checkpoints;
 use tokio::time::Instant;
 
 use super::next_backup::{self, DueBackup, REQUEST_ANNOTATION};
@@ -183,6 +184,7 @@ async fn back_up(
     tracing::info!(repository = destination.name(), ?kind, request, "a backup begins");
     let made = tokio::select! {
         made = Box::pin(copy_files(context, destination, due, epoch)) => made,
+        never = Box::pin(pace_awaited_checkpoints(&context.server.layout)) => match never {},
         error = wait_until_futile(context, destination) => Err(error),
         () = report_progress(destination, repository, due) => Ok(()),
     };

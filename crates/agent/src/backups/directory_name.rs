@@ -11,7 +11,7 @@ use anyhow::Context as _;
 use api::MemberSettings;
 use backup::{DirectoryName, PgBackRest, RestoredFrom};
 use ha::{BackupDirectory, Record};
-use postgres::files::durable;
+use postgres::files::off_thread;
 use serde::{Deserialize, Serialize};
 
 use crate::backups::BackupContext;
@@ -55,7 +55,7 @@ pub(crate) async fn note_source(
     }
     let note = serde_json::to_vec(&SourceNote { cluster_uid: cluster_uid.to_owned(), restored_from })?;
     let path = data.join(NOTE_FILE);
-    Ok(tokio::task::spawn_blocking(move || durable::write(&path, &note, 0o600)).await??)
+    Ok(off_thread::write(path, note).await?)
 }
 
 /// Call this before anything else is written to the directory, so that no crash leaves it without a name. An

@@ -9,7 +9,6 @@ use api::{BackupType, Repository, Size, Volume};
 use backup::RestoredFrom;
 use futures::future::try_join_all;
 use ha::Position;
-use postgres::files::durable::run_in_order;
 
 use super::archive_state::Archiving;
 use super::archive_state::destination::Destination;
@@ -142,7 +141,8 @@ pub(crate) async fn link_directories(
 /// Timelines begin again in the new directory, so no backup there would ever close a gap of the old one.
 pub(crate) async fn forget_old_archive(archiving: &Archiving) -> anyhow::Result<()> {
     let (gaps, window_ends) = (archiving.gaps_file(), archiving.window_ends_file());
-    run_in_order(move || gaps.remove().and_then(|_| window_ends.remove())).await??;
+    gaps.delete().await?;
+    window_ends.delete().await?;
     archiving.gaps().clear();
     archiving.window_ends().clear();
     Ok(())

@@ -105,7 +105,9 @@ pub(crate) async fn open(
 pub(super) fn installation(context: &BackupContext) -> anyhow::Result<Installation> {
     let installation = context.archiving.installation.as_ref().context("this pod has no pgBackRest")?;
     let major = Major(context.cluster_config.settings()?.version.try_into()?);
-    Ok(installation.with_session_options(SessionSettings::of_superuser(Some(major)).options()))
+    let installation =
+        installation.with_session_options(SessionSettings::of_superuser(Some(major)).options());
+    Ok(installation.within_memory(crate::configuration::memory_limit::read_memory_limit()))
 }
 
 async fn configure(

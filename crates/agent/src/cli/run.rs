@@ -1,7 +1,7 @@
 //! The agent's entry point. Connects to the supervisor, opens the HTTP and peer ports, and runs the driver.
 //!
-//! The agent runs on a single thread, because it waits nearly all the time and its file system calls are
-//! short. Calls that may take long run on other threads (`postgres::files::durable`).
+//! The agent runs on a single thread, because it waits nearly all the time. That thread touches no volume:
+//! file work runs on other threads (`postgres::files::off_thread`).
 
 use anyhow::Context;
 use kubernetes::client::Origin;
@@ -22,7 +22,7 @@ pub fn run(config: AgentConfig, api_server: Origin) -> anyhow::Result<()> {
     // The agent must not act without its supervisor, so have the kernel kill it when the supervisor dies.
     set_parent_process_death_signal(Some(Signal::KILL)).context("cannot tie the agent to its supervisor")?;
     let runtime = tokio::runtime::Builder::new_current_thread()
-        .max_blocking_threads(4)
+        .max_blocking_threads(32)
         .enable_all()
         .build()
         .context("cannot start the runtime")?;

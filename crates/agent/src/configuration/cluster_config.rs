@@ -103,7 +103,8 @@ impl ClusterConfigWatch {
         let kept = config.places.state().join("kept");
         let places = ConfigPaths { memory: config.places.tls.clone(), kept };
         for directory in [&places.kept, &places.memory.join("server"), &places.memory.join("client")] {
-            std::fs::create_dir_all(directory)
+            tokio::fs::create_dir_all(directory)
+                .await
                 .with_context(|| format!("making the directory {}", directory.display()))?;
         }
         let watcher = Self {
@@ -279,6 +280,7 @@ fn parse_backup_requests(text: Option<&String>) -> Vec<BackupRequest> {
 }
 
 /// Durably writes a file that only its owner can read. Returns whether the content has changed.
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 pub(crate) async fn write_private(path: PathBuf, content: Vec<u8>) -> anyhow::Result<bool> {
     Ok(tokio::task::spawn_blocking(move || durable::write_if_changed(&path, &content, 0o600)).await??)
 }

@@ -4,6 +4,7 @@
 //! secret. Each option that refers to the Secret is written to a file on the pod's in-memory volume, and the
 //! line only names that file. A value from the Secret must never appear on the data volume or in a message.
 //! If a value becomes unusable, its file keeps the last good value.
+#![allow(clippy::disallowed_methods, reason = "the files are in memory")]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -4,6 +4,7 @@
 const FILES: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
 
 /// In bytes, and huge if there is no limit. `None` means unknown.
+#[allow(clippy::disallowed_methods, reason = "the kernel answers from memory")]
 pub(crate) fn read_memory_limit() -> Option<u64> {
     parse(&FILES.iter().find_map(|file| std::fs::read_to_string(file).ok())?)
 }

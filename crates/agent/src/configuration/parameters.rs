@@ -101,6 +101,7 @@ pub(crate) struct Parameters {
 }
 
 impl Parameters {
+    #[allow(clippy::disallowed_methods, reason = "called on another thread")]
     pub(crate) fn load(kept: PathBuf) -> Self {
         let read =
             |path: &Path| std::fs::read(path).ok().and_then(|bytes| serde_json::from_slice(&bytes).ok());

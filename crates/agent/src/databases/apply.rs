@@ -66,9 +66,15 @@ pub(crate) async fn apply_databases(
     if context.extension_images_pending {
         withheld.extend(ExtensionImages::of_this_pod().0.iter().flat_map(MountedImage::extensions));
     }
-    let (began, mut tried, mut left) = (clock::now(), Vec::new(), Vec::new());
+    let attempt = (run, version);
+    let mut tried = context.databases.earlier_results(&attempt);
+    let (began, mut left, mut is_late) = (clock::now(), Vec::new(), false);
     for object in context.databases.in_order(&wanted) {
-        if clock::now().since(began) >= MAX_ATTEMPT_DURATION {
+        if tried.iter().any(|earlier| earlier.uid == object.mark().uid) {
+            continue;
+        }
+        is_late = clock::now().since(began) >= MAX_ATTEMPT_DURATION;
+        if is_late {
             left.push(object.mark());
             continue;
         }
@@ -93,7 +99,10 @@ pub(crate) async fn apply_databases(
             }
         });
     }
-    context.databases.set_outcome((run, version), tried, &left);
+    context.databases.set_outcome(attempt.clone(), tried.clone(), &left);
+    if is_late {
+        context.databases.keep_unfinished(attempt, tried);
+    }
     Ok(())
 }
 

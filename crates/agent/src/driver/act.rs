@@ -99,7 +99,7 @@ impl Driver {
     }
 
     fn start_upkeep(&mut self, view: &View, is_rewind_source: bool, now: Instant) {
-        // Upkeep reads files on the loop's thread, which a hung volume would block.
+        // Upkeep needs the volume, and would keep the slot while that hangs.
         if self.act_slot.running_act().is_some() || view.volume.is_late {
             return;
         }

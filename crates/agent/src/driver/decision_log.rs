@@ -25,6 +25,7 @@ pub(crate) struct DecisionLog {
 
 impl DecisionLog {
     /// Starts a new log in `file`. The log stays off if `file` is `None` or cannot be created.
+    #[allow(clippy::disallowed_methods, reason = "only for debugging")]
     pub(crate) fn begin(file: Option<&Path>, lease_from: Option<Instant>) -> Self {
         let Some(file) = file else { return Self::default() };
         let opened = OpenOptions::new().create(true).write(true).truncate(true).mode(0o600).open(file);

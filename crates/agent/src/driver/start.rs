@@ -107,9 +107,9 @@ impl Driver {
         tokio::spawn(monitor_collations(Arc::clone(&context)));
         tokio::spawn(monitor_diverged_wal(Arc::clone(server), context.findings.clone()));
         backups::start(&context.backups);
-        major_upgrade::start(&context)?;
+        major_upgrade::start(&context).await?;
         shadow::start(&context).await?;
-        site::start(&context);
+        site::start(&context).await;
         logical_slots::monitor::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         receiver_watchdog::start(Arc::clone(server), event_sender.clone());
@@ -164,9 +164,10 @@ async fn open_context(
         channel: channel.clone(),
         calls: calls.clone(),
     });
+    let kept = config.places.state().join("kept").join("parameters.json");
     Ok(Context {
-        parameters: Parameters::load(config.places.state().join("kept").join("parameters.json")),
-        image_check: ImageCheck::load(&config),
+        parameters: postgres::files::off_thread::run(|| Parameters::load(kept)).await,
+        image_check: ImageCheck::load(&config).await,
         upgrade: SharedUpgrade::new(&config),
         proxies: Proxies::new(Arc::clone(&server)),
         server,

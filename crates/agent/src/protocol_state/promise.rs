@@ -4,6 +4,7 @@
 //! unreadable promise is never replaced, because the member would forget its seals and could acknowledge
 //! commits of an older epoch. If the volume is lost, so is the promise. A new volume therefore gets a new
 //! incarnation, and counts as another member.
+#![allow(clippy::disallowed_methods, reason = "only other threads load and store the file")]
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -11,6 +12,7 @@ use anyhow::{Context as _, ensure};
 use ha::{Incarnation, Promise};
 use postgres::Layout;
 use postgres::files::durable_file::DurableFile;
+use postgres::files::off_thread;
 use tokio::sync::watch;
 
 /// The promise on disk, cached in memory. The cache changes only after the file has changed.
@@ -49,14 +51,14 @@ impl PromiseStore {
 
     /// Returns only once the change would survive a power cut. An update that changes nothing writes nothing.
     ///
-    /// The change runs on a blocking thread, which finishes even if the caller is cancelled. So the file and
+    /// The change runs on a thread of its own, which finishes even if the caller is cancelled. So the file and
     /// the cache always end up equal.
     pub(crate) async fn update(
         &self,
         change: impl FnOnce(&mut Promise) + Send + 'static,
     ) -> anyhow::Result<Promise> {
         let store = self.clone();
-        tokio::task::spawn_blocking(move || store.change(change)).await?
+        off_thread::run_urgent(move || store.change(change)).await?
     }
 
     fn change(&self, change: impl FnOnce(&mut Promise)) -> anyhow::Result<Promise> {

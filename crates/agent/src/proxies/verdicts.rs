@@ -82,7 +82,7 @@ impl Verdicts {
                 other => other,
             }
         } else {
-            Some(self.judge_in_later_run(ticket, status, &term)?)
+            Some(self.judge_in_later_run(ticket, status, &term).await?)
         };
         Ok(verdict.filter(|_| self.proxies.open_run() == Some(run)))
     }
@@ -94,7 +94,12 @@ impl Verdicts {
         Ok(inspector)
     }
 
-    fn judge_in_later_run(&self, ticket: Ticket, status: XactStatus, term: &Term) -> anyhow::Result<Verdict> {
+    async fn judge_in_later_run(
+        &self,
+        ticket: Ticket,
+        status: XactStatus,
+        term: &Term,
+    ) -> anyhow::Result<Verdict> {
         let upgrade = self.proxies.role.borrow().upgrade;
         if let Some(verdict) = upgrade.and_then(|upgrade| upgrade.judge(ticket, status)) {
             return Ok(verdict);
@@ -106,7 +111,7 @@ impl Verdicts {
         let fork = if term.timeline == ticket.timeline {
             None
         } else {
-            let history = History::load(&server.layout.wal(), term.timeline)?;
+            let history = History::read(server.layout.wal(), term.timeline).await?;
             history.context("the timeline has no history file")?.fork_of(ticket.timeline)
         };
         let run =

@@ -4,8 +4,9 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use postgres::command::stall::pause_after;
 use postgres::files::volume::{VolumeSpace, VolumeUsage};
 
 use super::findings::SharedFindings;
@@ -22,9 +23,8 @@ pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
         loop {
             // Read before the measurement, so that a new size is never judged by the old file system.
             let growing_size = server.growing_size();
-            let measuring = Arc::clone(&server);
-            // Ignore a panic in the measurement. It is already printed, and a release build aborts on it.
-            let _ = tokio::task::spawn_blocking(move || measuring.volume.measure(&measuring.layout)).await;
+            let began = Instant::now();
+            server.volume.measure(&server.layout).await;
             if let Some(space) = server.volume.space() {
                 warned = update_warning(&server, &findings, space, warned).await;
                 let outgrown = match growing_size {
@@ -39,7 +39,8 @@ pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
                 });
             }
             findings.set_used_bytes(need.used_bytes(&server).await);
-            tokio::time::sleep(growing_size.map_or(MEASURE_INTERVAL, |_| GROWTH_INTERVAL)).await;
+            let least = growing_size.map_or(MEASURE_INTERVAL, |_| GROWTH_INTERVAL);
+            tokio::time::sleep(pause_after(began.elapsed(), least..=least * 6)).await;
         }
     });
 }

@@ -8,6 +8,7 @@ use ha::{Bootstrap, Record};
 use postgres::Layout;
 use postgres::command::controldata::{self, ControlData};
 use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED, version_of};
+use postgres::files::off_thread;
 use postgres::server::rejecting_standby::has_locked_login;
 use postgres::server::session::ConnectError;
 use postgres::wal::SegmentSize;
@@ -42,6 +43,8 @@ pub(crate) struct LocalServer {
     pub(super) cluster_config: ClusterConfigWatch,
     pub(super) promise: PromiseStore,
     pub(super) stopped_server_cache: StoppedServerCache,
+    /// The major version of the data directory at the last look. The error says why it cannot be read.
+    data_major: Mutex<Result<Option<Major>, String>>,
     known_binaries: Mutex<Option<Binaries>>,
     installed_binaries: OnceLock<Vec<Binaries>>,
     session_pool: SessionPool,
@@ -63,7 +66,8 @@ impl LocalServer {
             facts.update(|facts| facts.has_outgoing_gate = config.places.outgoing_gate().is_installed());
         }
         Self {
-            volume: MeasuredVolume::measure_first(&layout),
+            volume: MeasuredVolume::measure_first(&layout).await,
+            data_major: Mutex::new(read_data_major(&layout).await),
             layout,
             postmaster,
             facts,
@@ -94,17 +98,21 @@ impl LocalServer {
         match self.session().await {
             Ok(_) => false,
             Err(ConnectError::Starting(_)) => true,
-            Err(_) => self.detect_lockout(),
+            Err(_) => self.detect_lockout().await,
         }
     }
 
     /// Finds out whether this is a standby whose logins wait for a lock, and stores the answer in the facts.
     /// This lists all processes, so call it only after a login has failed.
-    pub(crate) fn detect_lockout(&self) -> bool {
-        let has_waiter =
-            |pid: u32| has_locked_login(pid.cast_signed(), &self.config.cluster).unwrap_or(false);
-        let is_locked_out = self.postmaster.current_state().pid().is_some_and(has_waiter)
-            && self.layout.standby_signal().exists();
+    pub(crate) async fn detect_lockout(&self) -> bool {
+        let run = self.facts.get().run;
+        let has_waiter = match self.postmaster.current_state().pid() {
+            Some(pid) => has_locked_login(pid.cast_signed(), &self.config.cluster).await.unwrap_or(false),
+            None => false,
+        };
+        let is_locked_out = has_waiter
+            && off_thread::exists(self.layout.standby_signal()).await
+            && self.facts.get().run == run;
         self.facts.update(|facts| facts.is_locked_out = is_locked_out);
         is_locked_out
     }
@@ -118,11 +126,11 @@ impl LocalServer {
         }
         let wanted =
             self.cluster_config.settings().ok().and_then(|s| u16::try_from(s.version).ok()).map(Major);
-        // The usual case must not touch the volume, which may hang.
         if let Some(binaries) = known.as_ref().filter(|known| wanted.is_none_or(|it| it == known.major())) {
             return Ok(binaries.clone());
         }
-        let has_data = self.layout.has_data();
+        let data_major = self.data_major.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let has_data = data_major != Ok(None);
         // While there is no data, the spec's version may change and make the cached binaries wrong.
         let chosen = has_data || self.config.pg_bin.is_some();
         if let Some(binaries) = known.as_ref().filter(|_| chosen) {
@@ -132,8 +140,7 @@ impl LocalServer {
             Binaries::at(directory)
                 .with_context(|| format!("no PostgreSQL server programs in {}", directory.display()))?
         } else {
-            let data = self.layout.data();
-            Binaries::discover(has_data.then_some(data.as_path()), wanted)
+            Binaries::discover(None, data_major.map_err(anyhow::Error::msg)?.or(wanted))
                 .map_err(|error| explain_unsuitable_image(error, has_data))?
         };
         Ok(known.insert(found).clone())
@@ -173,13 +180,15 @@ impl LocalServer {
             .or_else(|| self.installed_binaries().last().map(Binaries::major))
     }
 
-    /// Whether a major upgrade has left a data directory whose control file this container cannot read.
-    pub(super) fn has_superseded_data(&self) -> bool {
-        let is_older = |upgraded: &Binaries| {
-            version_of(&self.layout.data()).ok().flatten().is_some_and(|data| data < upgraded.major())
-        };
-        postgres::upgrade::is_disabled(&self.layout)
-            || self.upgraded_binaries(self.promise.get().last_record.as_ref()).is_some_and(is_older)
+    /// Reads the version of the data directory again. Returns whether a major upgrade has left a directory whose
+    /// control file this container cannot read.
+    pub(super) async fn has_superseded_data(&self) -> bool {
+        let layout = self.layout.clone();
+        let is_disabled = off_thread::run(move || postgres::upgrade::is_disabled(&layout)).await;
+        let major = read_data_major(&self.layout).await;
+        self.data_major.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&major);
+        let is_older = |upgraded: &Binaries| major.ok().flatten().is_some_and(|data| data < upgraded.major());
+        is_disabled || self.upgraded_binaries(self.promise.get().last_record.as_ref()).is_some_and(is_older)
     }
 
     /// The last result of [`Self::binaries`]. Unlike that function, this reads no file.
@@ -241,6 +250,12 @@ impl LocalServer {
     pub(crate) fn size_field(&self) -> String {
         self.config.size_field()
     }
+}
+
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
+async fn read_data_major(layout: &Layout) -> Result<Option<Major>, String> {
+    let data = layout.data();
+    off_thread::run(move || version_of(&data)).await.map_err(|error| telemetry::report(&error))
 }
 
 fn explain_unsuitable_image(error: BinariesError, has_data: bool) -> anyhow::Error {

@@ -40,10 +40,13 @@ impl Drop for ExpectedData<'_> {
 }
 
 impl MeasuredVolume {
-    /// Measures once, for the first start of PostgreSQL.
-    pub(crate) fn measure_first(layout: &Layout) -> Self {
+    /// Takes the whole volume for room until [`Self::measure`] has run. Adding up the WAL files can take longer
+    /// than the supervisor waits for a restarted agent.
+    pub(crate) async fn measure_first(layout: &Layout) -> Self {
         let volume = Self::default();
-        volume.measure(layout);
+        if let Ok(space) = VolumeSpace::measure(layout).await {
+            volume.store(space, space.size.saturating_sub(space.free));
+        }
         volume
     }
 
@@ -70,9 +73,12 @@ impl MeasuredVolume {
     }
 
     /// After an error, the last values stay.
-    pub(crate) fn measure(&self, layout: &Layout) {
-        let measured = || Ok::<_, DurableError>((VolumeSpace::of(layout.volume())?, wal_bytes(layout)?));
-        match measured() {
+    #[allow(clippy::disallowed_methods, reason = "on another thread")]
+    pub(crate) async fn measure(&self, layout: &Layout) {
+        let layout = layout.clone();
+        let measured =
+            move || Ok::<_, DurableError>((VolumeSpace::of(layout.volume())?, wal_bytes(&layout)?));
+        match postgres::files::off_thread::run(measured).await {
             Ok((space, wal)) => self.store(space, wal),
             Err(error) => tracing::warn!(
                 error = telemetry::report(&error),

@@ -3,6 +3,7 @@
 //! A promotion takes the first higher timeline without a history file, so it skips planted ones (I11, P11).
 
 use ha::{Position, Timeline};
+use postgres::files::off_thread;
 use postgres::wal::timeline_history::planted_files;
 
 use crate::server::local_server::LocalServer;
@@ -15,7 +16,8 @@ pub(crate) async fn plant_history(
 ) -> anyhow::Result<()> {
     remove_planted_history(server).await?;
     let wal = server.layout.wal();
-    let planned = planted_files::plan(&wal, end.timeline, timeline)?;
+    let planned = off_thread::run(move || planted_files::plan(&wal, end.timeline, timeline)).await?;
+    let wal = server.layout.wal();
     let listed = planned.clone();
     server.promise.update(move |promise| promise.planted = listed).await?;
     Ok(postgres::files::durable::run_in_order(move || planted_files::write(&wal, end, &planned)).await??)

@@ -7,15 +7,19 @@
 mod fork_segments;
 
 use std::collections::BTreeMap;
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ha::{Gate, Incarnation, Instant, Lsn, Postgres, Standby, Walsender};
 use postgres::failover::promote::{fence_xid, write_first_record};
 use postgres::replication::conflicts::is_replay_blocked;
+use postgres::replication::standbys::WalsenderRow;
+use postgres::server::checkpoint::pace_awaited_checkpoints;
 use postgres::server::{Observation, ObservedPrimary, ObservedStandby, Prober};
 use postgres::wal::wal_files;
 use tokio::sync::watch;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::clock;
 use crate::server::local_server::LocalServer;
@@ -34,6 +38,8 @@ const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 const CLOSED_GATE_INTERVAL: Duration = Duration::from_millis(10);
 const OLDEST_WAL_INTERVAL: Duration = Duration::from_secs(2);
 const HUNG_AFTER: Duration = Duration::from_secs(5);
+/// Longer than the limits of the programs that read a stopped server.
+const STOPPED_READ_TIMEOUT: Duration = Duration::from_secs(30);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the last result stays valid while a running server does not answer. The server may be merely
 /// busy. The limit is shorter than the default of `failover.fence` (3 s).
@@ -82,6 +88,7 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
     let mut processes = server.postmaster.watch_state();
     let (mut stream, mut wal, mut rejecting) = (None, OldestWal::default(), RejectingStandby::default());
     let mut fork_segments = ForkSegments::default();
+    let mut pacer = None;
     while !results.is_closed() {
         let probed_at = clock::now();
         let state = *processes.borrow_and_update();
@@ -100,13 +107,16 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
             PostmasterState::Ending { .. } => {
                 Postgres::Unknown { why: "processes of PostgreSQL are still ending".to_owned() }
             }
-            // Reading a hung volume would block the whole agent.
+            // Reading a hung volume would hold up all later probes.
             PostmasterState::Gone { .. }
                 if server.faults.probes.history().silence(probed_at) > HUNG_AFTER =>
             {
                 Postgres::Unknown { why: "its volume does not answer".to_owned() }
             }
-            PostmasterState::Gone { .. } => stopped_server::read(&server).await,
+            PostmasterState::Gone { .. } => {
+                let read = tokio::time::timeout(STOPPED_READ_TIMEOUT, stopped_server::read(&server)).await;
+                read.unwrap_or_else(|_| Postgres::Unknown { why: "its volume does not answer".to_owned() })
+            }
         };
         if let Postgres::Unknown { why } = &postgres
             && matches!(state, PostmasterState::Running { .. })
@@ -119,6 +129,11 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
         if let Postgres::Primary(primary) = &postgres {
             fork_segments.supply_once(&server, primary.timeline);
         }
+        pacer = server
+            .facts
+            .get()
+            .is_being_copied
+            .then(|| pacer.take().unwrap_or_else(|| pace_for_copies(&server)));
         // No client waits for the first start of a new data directory, which lasts for hours in an import.
         let is_gate_closed = matches!(&postgres, Postgres::Primary(primary) if primary.gate == Gate::Closed)
             && server.promise.get().bootstrap != ha::Bootstrap::Unrecorded;
@@ -135,6 +150,12 @@ async fn probe_repeatedly(server: Arc<LocalServer>, results: watch::Sender<Probe
             _ = processes.changed() => {}
         }
     }
+}
+
+/// A clone asks for a spread checkpoint, which would take minutes by itself.
+fn pace_for_copies(server: &LocalServer) -> AbortOnDropHandle<Infallible> {
+    let layout = server.layout.clone();
+    AbortOnDropHandle::new(tokio::spawn(async move { Box::pin(pace_awaited_checkpoints(&layout)).await }))
 }
 
 /// Waits until the walreceiver exits, so that a switchover notices the end of the stream at once.
@@ -220,6 +241,7 @@ async fn probe_running_server(
             server.facts.update(|facts| {
                 if facts.run == run {
                     (facts.primary_started, facts.standby_started) = (Some(seen.started), None);
+                    facts.is_being_copied = seen.walsenders.iter().any(WalsenderRow::sends_base_backup);
                 }
             });
             if server.facts.get().first_record.is_none() && !server.acts.is_acting() {
@@ -240,11 +262,11 @@ async fn probe_running_server(
 async fn observe_unless_locked_out(server: &LocalServer, prober: &mut Prober) -> Observation {
     let locked_out = || Observation::Starting { why: "logins wait for a lock".to_owned() };
     // Each further attempt would leave a waiting backend behind.
-    if server.facts.get().is_locked_out && server.detect_lockout() {
+    if server.facts.get().is_locked_out && server.detect_lockout().await {
         return locked_out();
     }
     match prober.observe(PROBE_TIMEOUT).await {
-        Observation::Unknown { .. } if server.detect_lockout() => locked_out(),
+        Observation::Unknown { .. } if server.detect_lockout().await => locked_out(),
         seen => seen,
     }
 }

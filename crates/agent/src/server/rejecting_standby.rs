@@ -10,6 +10,7 @@ use ha::{Instant, Position, Standby};
 use postgres::command::controldata::ControlData;
 use postgres::command::rewind::find_missing_start;
 use postgres::command::waldump::WalReader;
+use postgres::files::off_thread;
 use postgres::server::rejecting_standby;
 
 use crate::clock;
@@ -50,7 +51,7 @@ impl RejectingStandby {
         }
         let since = *self.since.get_or_insert(now);
         let is_early = !self.rejected_before && now.since(since) < STARTUP_GRACE;
-        if is_early || !server.layout.standby_signal().exists() {
+        if is_early || !off_thread::exists(server.layout.standby_signal()).await {
             return Ok(None);
         }
         let is_rewound = server.promise.get().catching_up.is_some();
@@ -69,7 +70,7 @@ impl RejectingStandby {
         }
         self.reached = facts.end.max(self.reached);
         let Some(Position { timeline, lsn }) = self.reached else { return Ok(None) };
-        let receives = rejecting_standby::has_walreceiver(&server.layout, &server.config.cluster)?;
+        let receives = rejecting_standby::has_walreceiver(&server.layout, &server.config.cluster).await?;
         let detached = facts.detached && facts.upstream.is_none() && !receives;
         Ok(Some(Standby {
             timeline,
@@ -90,7 +91,7 @@ impl RejectingStandby {
 /// begins is missing, all later files are useless, so the WAL counts as ending there.
 async fn measure_rewound_wal(server: &LocalServer, control: &ControlData, run: u64) -> anyhow::Result<()> {
     let reader = WalReader::new(&server.binaries()?, &server.layout.data(), control.segment);
-    let streams = rejecting_standby::has_walreceiver(&server.layout, &server.config.cluster)?;
+    let streams = rejecting_standby::has_walreceiver(&server.layout, &server.config.cluster).await?;
     let end = match find_missing_start(&server.layout, control.segment).await? {
         Some(start) => Some(start),
         None if streams => None,

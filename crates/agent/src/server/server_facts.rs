@@ -62,6 +62,8 @@ pub(crate) struct ServerFacts {
     pub(crate) standby_started: Option<i64>,
     /// Whether that standby was streaming at the last probe.
     pub(crate) is_streaming: bool,
+    /// Whether this primary was sending a base backup at the last probe.
+    pub(crate) is_being_copied: bool,
     /// The process id of a walreceiver that had outlived its own timeout at the last probe.
     pub(crate) silent_receiver: Option<i32>,
     /// `None` if an earlier agent process has made the server a primary, or if it rejected connections then.
@@ -128,6 +130,7 @@ impl ServerFacts {
             primary_started: None,
             standby_started: None,
             is_streaming: false,
+            is_being_copied: false,
             silent_receiver: None,
             restart: None,
             began_cleanly_in: None,

@@ -22,10 +22,11 @@ const TO_BE_REPLACED: Stopped =
 /// Returns [`Postgres::Stopped`], [`Postgres::Absent`] or [`Postgres::Unknown`]. The result is the server's
 /// actual state only if all PostgreSQL processes have exited.
 pub(crate) async fn read(server: &LocalServer) -> Postgres {
-    if server.has_superseded_data() && server.promise.get().bootstrap != Bootstrap::Empty {
+    if server.has_superseded_data().await && server.promise.get().bootstrap != Bootstrap::Empty {
         return Postgres::Stopped(TO_BE_REPLACED);
     }
-    let files = DataDirectoryStamp::of(&server.layout, server.promise.get().bootstrap, server.acts.ended());
+    let files =
+        DataDirectoryStamp::of(&server.layout, server.promise.get().bootstrap, server.acts.ended()).await;
     if let Some(known) = server.stopped_server_cache.known(&files) {
         return known;
     }
@@ -56,7 +57,7 @@ pub(crate) async fn is_primary_shut_down(server: &LocalServer) -> bool {
 }
 
 async fn read_uncached(server: &LocalServer) -> Postgres {
-    if !server.layout.has_data() || server.promise.get().bootstrap == Bootstrap::Empty {
+    if !server.layout.finds_data().await || server.promise.get().bootstrap == Bootstrap::Empty {
         return Postgres::Absent;
     }
     let promise = server.promise.get();

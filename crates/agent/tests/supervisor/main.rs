@@ -3,7 +3,7 @@
 //!
 //! The scripted agent is this test binary. The supervisor starts it with the argument `run`, which the test
 //! harness treats as a name filter. So no other test may have `run` in its name.
-
+#![allow(clippy::disallowed_methods, reason = "tests have no heartbeat")]
 #![expect(clippy::unwrap_used, reason = "test helpers may panic, too")]
 
 mod pod;

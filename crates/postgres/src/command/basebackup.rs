@@ -24,6 +24,15 @@ use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
 /// a checkpoint and estimates the size of the backup, and shows no progress during that time.
 const STARTUP_PATIENCE_FACTOR: u32 = 12;
 
+/// How the source writes the checkpoint with which a clone begins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceCheckpoint {
+    /// Its agent must pace the checkpoint, or the clone waits for minutes.
+    Paced,
+    /// Its commits may wait.
+    Fast,
+}
+
 #[derive(Debug, thiserror::Error)]
 pub enum CloneError {
     #[error("there is a data directory already")]
@@ -53,6 +62,7 @@ pub async fn fetch_clone(
     layout: &Layout,
     upstream: &UpstreamServer,
     incarnation: Incarnation,
+    checkpoint: SourceCheckpoint,
     patience: Duration,
     mut progress: impl FnMut(CopyProgress),
 ) -> Result<(), CloneError> {
@@ -64,7 +74,7 @@ pub async fn fetch_clone(
         .option("--pgdata", &fresh)
         .arg("--wal-method=stream")
         .option("--slot", ha::types::application_name(incarnation))
-        .arg("--checkpoint=fast")
+        .option("--checkpoint", if checkpoint == SourceCheckpoint::Paced { "spread" } else { "fast" })
         .arg("--progress")
         .arg("--no-password");
     let (copied, total) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -95,7 +105,7 @@ pub async fn fetch_clone(
 /// Renames a complete clone to the data directory.
 pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     let (fresh, target) = (layout.unfinished_data(), layout.data());
-    if target.exists() {
+    if crate::files::off_thread::exists(target.clone()).await {
         return Err(CloneError::Exists);
     }
     durable::run_off_thread(&fresh.clone(), move || {

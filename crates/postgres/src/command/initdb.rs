@@ -75,7 +75,7 @@ impl Initdb {
         layout: &Layout,
         timeout: Duration,
     ) -> Result<(), InitdbError> {
-        if layout.data().exists() {
+        if crate::files::off_thread::exists(layout.data()).await {
             return Err(InitdbError::Exists);
         }
         let (_, provider_locale) = self.provider.options();

@@ -4,6 +4,7 @@
 //! progress counter, and gives up only when the counter has not changed for a time called the *patience*.
 //! A pause between two samples counts as at most two seconds, because the machine may have been suspended.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -82,6 +83,12 @@ pub async fn run_unless_stalled<T>(
             return Ok(done);
         }
     }
+}
+
+/// The pause after periodic work that `took` this long, so that the work takes a twentieth of the time. The upper
+/// limit keeps one hang of the volume from suspending the work for hours.
+pub fn pause_after(took: Duration, limits: RangeInclusive<Duration>) -> Duration {
+    took.saturating_mul(19).clamp(*limits.start(), *limits.end())
 }
 
 /// How long a polling loop should sleep: 1% of the time `waited` so far, capped at a second, but at least

@@ -99,7 +99,7 @@ impl WalReader {
             if record.is_none() || after_another {
                 return Ok(record);
             }
-            let Some(earlier) = self.earlier(position.timeline, from)? else { return Ok(record) };
+            let Some(earlier) = self.earlier(position.timeline, from).await? else { return Ok(record) };
             from = earlier;
         }
     }
@@ -110,7 +110,7 @@ impl WalReader {
         position: Position,
         timeout: Duration,
     ) -> Result<bool, WalReadError> {
-        let later = self.later_timelines(position).map_err(WalReadError::Files)?;
+        let later = self.later_timelines(position).await?;
         for timeline in [position.timeline].into_iter().chain(later) {
             if self.record_at_or_after(Position { timeline, ..position }, timeout).await?.is_some() {
                 return Ok(true);
@@ -150,7 +150,7 @@ impl WalReader {
         timeout: Duration,
         mut visit: impl FnMut(WalRecord) -> ControlFlow<()>,
     ) -> Result<(), WalReadError> {
-        let Some(program) = self.program(timeline, from, filter)? else { return Ok(()) };
+        let Some(program) = self.program(timeline, from, filter).await? else { return Ok(()) };
         let failed = |source| ProgramError::Run { program: program.name(), source };
         let work = async {
             let mut child =
@@ -189,7 +189,7 @@ impl WalReader {
             let Some((first, end)) = self.range(position.timeline, from, timeout).await? else {
                 return Ok(position.lsn);
             };
-            match self.earlier(position.timeline, from)? {
+            match self.earlier(position.timeline, from).await? {
                 Some(earlier) if first >= position.lsn => from = earlier,
                 _ => return Ok(end.max(position.lsn)),
             }
@@ -225,14 +225,15 @@ impl WalReader {
     /// Returns an earlier position to read from: the start of the segment that contains `from`. If `from` is
     /// itself a segment start, returns the start of the previous segment. `None` if this timeline has no WAL
     /// before `from`.
-    fn earlier(&self, timeline: Timeline, from: Lsn) -> Result<Option<Lsn>, WalReadError> {
+    async fn earlier(&self, timeline: Timeline, from: Lsn) -> Result<Option<Lsn>, WalReadError> {
         let start = self.segment.start(from);
         if start < from {
             return Ok(Some(start));
         }
         let before = Lsn(start.0.saturating_sub(self.segment.bytes()));
+        let name = self.segment.file_name(timeline, before);
         let there = before < start
-            && self.has_header(&self.segment.file_name(timeline, before)).map_err(WalReadError::Files)?;
+            && self.off_thread(move |it| it.has_header(&name)).await.map_err(WalReadError::Files)?;
         Ok(there.then_some(before))
     }
 
@@ -251,7 +252,7 @@ impl WalReader {
         position: Position,
         timeout: Duration,
     ) -> Result<Option<Lsn>, WalReadError> {
-        let segments = self.list_segments().map_err(WalReadError::Files)?;
+        let segments = self.list_segments().await?;
         let (timeline, last) = (position.timeline, self.segment.segment(position.lsn));
         for (_, number) in segments.range((timeline, 0)..=(timeline, last)).rev() {
             if let Some((_, end)) = self.range(timeline, Lsn(number * self.segment.bytes()), timeout).await? {
@@ -271,7 +272,7 @@ impl WalReader {
     ) -> Result<Option<(Lsn, Lsn)>, WalReadError> {
         // With `--stats`, `pg_waldump` prints only a summary, so it is as fast as the disk. There may be any
         // amount of WAL to read, so `timeout` limits only the time without progress.
-        let Some(program) = self.program(timeline, from, Some("--stats"))? else { return Ok(None) };
+        let Some(program) = self.program(timeline, from, Some("--stats")).await? else { return Ok(None) };
         let finished = program.run_to_any_end(|pid| Sample::of_program(pid, timeout), |_| {}).await?;
         if !finished.status.success() && !is_end_of_log(&finished.stderr) {
             let (status, stderr) = (finished.status, finished.stderr);
@@ -282,14 +283,15 @@ impl WalReader {
 
     /// Builds the `pg_waldump` command that reads all consecutive segment files, starting at `from`. `None`
     /// if there are no such files.
-    fn program(
+    async fn program(
         &self,
         timeline: Timeline,
         from: Lsn,
         flag: Option<&str>,
     ) -> Result<Option<PgProgram>, ProgramError> {
         let failed = |source| ProgramError::Run { program: self.program.display().to_string(), source };
-        let Some(SegmentFiles { first, last, end }) = self.files(timeline, from).map_err(failed)? else {
+        let files = self.off_thread(move |it| it.files(timeline, from)).await.map_err(failed)?;
+        let Some(SegmentFiles { first, last, end }) = files else {
             return Ok(None);
         };
         let mut program = PgProgram::new(&self.program)
@@ -383,27 +385,41 @@ impl WalReader {
 
     /// Lists the timelines on which WAL may continue after `position`. Each is higher than
     /// `position.timeline` and has a segment file at or after `position.lsn`.
-    pub fn later_timelines(&self, position: Position) -> std::io::Result<BTreeSet<Timeline>> {
+    pub async fn later_timelines(&self, position: Position) -> Result<BTreeSet<Timeline>, WalReadError> {
         let first = self.segment.segment(position.lsn);
-        let segments = self.list_segments()?.into_iter();
+        let segments = self.list_segments().await?.into_iter();
         let later = segments.filter(|(timeline, number)| *timeline > position.timeline && *number >= first);
         Ok(later.map(|(timeline, _)| timeline).collect())
     }
 
     /// The start of the first segment after `position` that belongs to a later timeline.
-    pub(crate) fn first_later_segment(&self, position: Position) -> std::io::Result<Option<Position>> {
-        let starts = self.list_segments()?.into_iter();
+    pub(crate) async fn first_later_segment(
+        &self,
+        position: Position,
+    ) -> Result<Option<Position>, WalReadError> {
+        let starts = self.list_segments().await?.into_iter();
         let mut starts =
             starts.map(|(timeline, number)| Position { timeline, lsn: Lsn(number * self.segment.bytes()) });
         Ok(starts.find(|start| start.timeline > position.timeline && start.lsn > position.lsn))
     }
 
-    fn list_segments(&self) -> std::io::Result<BTreeSet<(Timeline, u64)>> {
-        let mut found = BTreeSet::new();
-        for entry in std::fs::read_dir(&self.wal)? {
-            found.extend(entry?.file_name().to_str().and_then(|name| self.segment.parse_file_name(name)));
-        }
-        Ok(found)
+    async fn list_segments(&self) -> Result<BTreeSet<(Timeline, u64)>, WalReadError> {
+        let list = |it: &Self| {
+            let mut found = BTreeSet::new();
+            for entry in std::fs::read_dir(&it.wal)? {
+                found.extend(entry?.file_name().to_str().and_then(|name| it.segment.parse_file_name(name)));
+            }
+            Ok(found)
+        };
+        self.off_thread(list).await.map_err(WalReadError::Files)
+    }
+
+    pub(crate) async fn off_thread<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> T + Send + 'static,
+    ) -> T {
+        let reader = self.clone();
+        crate::files::off_thread::run(move || work(&reader)).await
     }
 }
 
@@ -471,8 +487,8 @@ mod tests {
         assert_eq!(parse_record("pg_waldump: error", segment), None);
     }
 
-    #[test]
-    fn p9_a_partial_record_differs_from_a_complete_one() {
+    #[tokio::test]
+    async fn p9_a_partial_record_differs_from_a_complete_one() {
         let data = tempfile::tempdir().unwrap();
         std::fs::create_dir(data.path().join("pg_wal")).unwrap();
         let segment = SegmentSize::new(1 << 20).unwrap();
@@ -486,7 +502,7 @@ mod tests {
         assert!(!reader.is_partial_record(Timeline(1), at, Lsn(at.0 + 104)));
         assert!(!reader.is_partial_record(Timeline(1), Lsn(at.0 + 104), Lsn(at.0 + 200)), "no length there");
         assert!(!reader.is_partial_record(Timeline(2), at, Lsn(at.0 + 50)), "no such file");
-        let later = reader.later_timelines(Position { timeline: Timeline(0), lsn: at }).unwrap();
+        let later = reader.later_timelines(Position { timeline: Timeline(0), lsn: at }).await.unwrap();
         assert_eq!(later.into_iter().collect::<Vec<_>>(), [Timeline(1)]);
     }
 

@@ -14,7 +14,7 @@ use crate::command::deadline::Deadline;
 use crate::command::procfs;
 use crate::files::layout::Layout;
 use crate::server::session::{Session, SqlError, column};
-use crate::server::{postmaster_pid, signal};
+use crate::server::{list_children, signal};
 use crate::settings::reload::{ReloadError, reload};
 use crate::settings::{GateState, ServerSettings, ServerSettingsError};
 
@@ -137,12 +137,15 @@ SELECT pid, CASE WHEN (backend_type = 'client backend' OR backend_type = 'walsen
 /// A process counts as authenticating if `SESSIONS` does not list it and it has a socket. Background workers
 /// without a database connection are not listed either, but they have no socket. Process titles cannot tell
 /// the two apart, because users can turn `update_process_title` off.
-async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> Result<(), GateError> {
+///
+/// Thousands of sessions need a while to exit, so the deadline begins anew whenever fewer are left than ever.
+async fn end_clients(layout: &Layout, session: &Session, mut deadline: Deadline) -> Result<(), GateError> {
     let mut forked_before_reload: Option<BTreeSet<i32>> = None;
+    let mut fewest = None;
     loop {
         // List the processes before the sessions, so that a client that logs in between the two listings is
         // not missed.
-        let running = processes(layout)?;
+        let running = processes(layout).await?;
         let Sessions { admitted, clients } = end_sessions(session).await?;
         let forked_before_reload = forked_before_reload.get_or_insert_with(|| running.clone());
         forked_before_reload.retain(|pid| {
@@ -153,6 +156,11 @@ async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> 
         }
         if clients.is_empty() && forked_before_reload.is_empty() {
             return Ok(());
+        }
+        let left = clients.len() + forked_before_reload.len();
+        if left < *fewest.get_or_insert(left) {
+            fewest = Some(left);
+            deadline = Deadline::after(deadline.timeout());
         }
         if deadline.passed() {
             return Err(GateError::Left {
@@ -168,7 +176,7 @@ async fn end_clients(layout: &Layout, session: &Session, deadline: Deadline) -> 
 /// `pg_hba.conf`, on a standby that does not stream.
 pub async fn end_all_connections(layout: &Layout, timeout: Duration) -> Result<(), GateError> {
     let deadline = Deadline::after(timeout);
-    let mut left = processes(layout)?;
+    let mut left = processes(layout).await?;
     loop {
         left.retain(|pid| procfs::may_serve_a_client(*pid));
         if left.is_empty() {
@@ -205,9 +213,8 @@ async fn end_sessions(session: &Session) -> Result<Sessions, GateError> {
 }
 
 /// The server's processes as the kernel lists them.
-fn processes(layout: &Layout) -> Result<BTreeSet<i32>, GateError> {
+async fn processes(layout: &Layout) -> Result<BTreeSet<i32>, GateError> {
     let missing = || GateError::Processes(std::io::ErrorKind::NotFound.into());
-    let postmaster = postmaster_pid(layout).ok_or_else(missing)?;
-    let children = procfs::children(postmaster, "").map_err(GateError::Processes)?;
+    let children = list_children(layout, "").await.map_err(GateError::Processes)?.ok_or_else(missing)?;
     Ok(children.iter().map(|child| child.pid).collect())
 }

@@ -21,7 +21,6 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 use crate::command::deadline::Deadline;
-use crate::command::procfs;
 use crate::command::stall::{Sample, StallDetector, poll_interval};
 use crate::command::waldump::{WalReadError, WalReader};
 use crate::failover::promote::in_recovery;
@@ -30,7 +29,7 @@ use crate::replication::conflicts::{Suspects, end_blocking_sessions};
 use crate::server::rejecting_standby::end_after;
 use crate::server::replication_connection::{ReplicationConnection, ReplicationConnectionError};
 use crate::server::session::{Session, SqlError, column, lsn_column};
-use crate::server::{has_processed_requests, postmaster_pid, signal};
+use crate::server::{has_processed_requests, list_children, signal};
 use crate::settings::reload;
 use crate::settings::{ServerSettings, ServerSettingsError};
 
@@ -241,7 +240,7 @@ async fn end_of_backlog(
 ) -> Result<Position, SealError> {
     // PostgreSQL does not say which timeline `received` is on. If no later timeline has WAL files, it must be
     // the replayed timeline, and the search can start near `received`.
-    let later = reader.later_timelines(replayed).map_err(WalReadError::Files)?;
+    let later = reader.later_timelines(replayed).await?;
     if let Some(lsn) = received.filter(|received| *received > replayed.lsn && later.is_empty())
         && let Some(end) = reader.end_near(Position { lsn, ..replayed }, BACKLOG_READ_PATIENCE).await?
     {
@@ -345,8 +344,8 @@ async fn list_processes(
     // names, and takes much longer to plan.
     const QUERY: &str = "SELECT pid, backend_type FROM pg_stat_get_activity(NULL)";
     let missing = || SealError::Processes(std::io::ErrorKind::NotFound.into());
-    let postmaster = postmaster_pid(layout).ok_or_else(missing)?;
-    let children = procfs::children(postmaster, cluster_name).map_err(SealError::Processes)?;
+    let children =
+        list_children(layout, cluster_name).await.map_err(SealError::Processes)?.ok_or_else(missing)?;
     let rows = session.rows(WHAT, QUERY, &[]).await?;
     let mut startup = None;
     let mut receivers = Vec::new();

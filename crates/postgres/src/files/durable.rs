@@ -11,6 +11,7 @@ use std::sync::{Arc, LazyLock};
 
 use tokio::sync::Mutex;
 
+use super::off_thread;
 use crate::steps::{self, StepKind};
 
 #[derive(Debug, thiserror::Error)]
@@ -167,13 +168,12 @@ pub async fn run_in_order<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> std::io::Result<T> {
     let guard = Arc::clone(&ORDER).lock_owned().await;
-    tokio::task::spawn_blocking(move || {
+    off_thread::run_urgent(move || {
         let done = work();
         drop(guard);
         done
     })
     .await
-    .map_err(io::Error::other)
 }
 
 pub(crate) async fn run_file_work_in_order<T: Send + 'static>(

@@ -86,6 +86,30 @@ impl<T: Serialize + DeserializeOwned> DurableFile<T> {
     }
 }
 
+/// The same operations on another thread, in the order of [`durable::run_in_order`].
+impl<T: Serialize + DeserializeOwned + Send + 'static> DurableFile<T> {
+    pub async fn read(&self) -> Result<Option<T>, DurableFileError> {
+        self.in_order(Self::load).await
+    }
+
+    pub async fn write(&self, value: T) -> Result<(), DurableFileError> {
+        self.in_order(move |file| file.store(&value)).await
+    }
+
+    pub async fn delete(&self) -> Result<bool, DurableFileError> {
+        self.in_order(Self::remove).await
+    }
+
+    async fn in_order<R: Send + 'static>(
+        &self,
+        work: impl FnOnce(&Self) -> Result<R, DurableFileError> + Send + 'static,
+    ) -> Result<R, DurableFileError> {
+        let file = Self::new(&self.path);
+        let done = durable::run_in_order(move || work(&file)).await;
+        done.map_err(|source| DurableFileError::Read { path: self.path.clone(), source })?
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -148,6 +148,12 @@ impl Layout {
         self.data().join("PG_VERSION").try_exists().unwrap_or(true)
     }
 
+    /// [`Self::has_data`] on another thread.
+    pub async fn finds_data(&self) -> bool {
+        let layout = self.clone();
+        super::off_thread::run(move || layout.has_data()).await
+    }
+
     /// Creates the state directory, and sets the state and data directories to mode 0700. The pod's `fsGroup`
     /// makes the data directory group-writable, and PostgreSQL refuses to start on such a directory.
     pub fn prepare(&self) -> Result<(), DurableError> {

@@ -23,6 +23,12 @@ impl VolumeSpace {
         let bytes = |blocks: u64| blocks.saturating_mul(seen.f_frsize);
         Ok(Self { size: bytes(seen.f_blocks), free: bytes(seen.f_bavail) })
     }
+
+    /// [`Self::of`] the volume, on another thread.
+    pub async fn measure(layout: &Layout) -> Result<Self, DurableError> {
+        let volume = layout.volume().to_owned();
+        super::off_thread::run(move || Self::of(&volume)).await
+    }
 }
 
 pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {

@@ -43,6 +43,10 @@ impl WalsenderRow {
     pub fn is_streaming(&self) -> bool {
         self.state == "streaming"
     }
+
+    pub fn sends_base_backup(&self) -> bool {
+        self.state == "backup"
+    }
 }
 
 /// Parses the incarnation from `m_<incarnation>`, which is a member's application name, slot name and role

@@ -11,7 +11,7 @@ use crate::server::session::{ConnectError, Session, SessionOptions, SqlError};
 
 mod paced;
 
-pub use paced::{has_much_to_write, paced_checkpoint};
+pub use paced::{has_much_to_write, pace_awaited_checkpoints, pace_first_checkpoint, paced_checkpoint};
 
 /// This timeout is long because the server may have to read its catalog from a slow disk.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);

@@ -13,8 +13,10 @@ use rustix::process::Signal;
 use crate::command::controldata::ControlData;
 use crate::command::procfs;
 use crate::command::waldump::{WalReadError, WalReader};
+use crate::files::durable::run_in_order;
 use crate::files::layout::Layout;
-use crate::server::{postmaster_pid, signal};
+use crate::files::off_thread;
+use crate::server::{list_children, postmaster_pid, signal};
 
 /// Finds the end of WAL of a standby that does not stream. Returns `None` if the data directory is a base
 /// backup that has not recovered to a consistent state yet (I2).
@@ -24,7 +26,7 @@ pub async fn find_end_of_files(
     control: &ControlData,
     timeout: Duration,
 ) -> Result<Option<Position>, WalReadError> {
-    if control.backup_pending || layout.data().join("backup_label").exists() {
+    if control.backup_pending || off_thread::exists(layout.data().join("backup_label")).await {
         return Ok(None);
     }
     end_of_files(reader, control, timeout).await.map(Some)
@@ -64,7 +66,7 @@ async fn next_timeline(
     end: Position,
     timeout: Duration,
 ) -> Result<Option<Position>, WalReadError> {
-    for timeline in reader.later_timelines(end).map_err(WalReadError::Files)? {
+    for timeline in reader.later_timelines(end).await? {
         let later = Position { timeline, lsn: end.lsn };
         if reader.record_at_or_after(later, timeout).await?.is_some() {
             return Ok(Some(later));
@@ -73,16 +75,16 @@ async fn next_timeline(
     Ok(None)
 }
 
-pub fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<bool> {
-    let Some(postmaster) = postmaster_pid(layout) else { return Ok(false) };
-    let children = procfs::children(postmaster, cluster_name)?;
-    Ok(children.iter().any(procfs::Child::looks_like_walreceiver))
+pub async fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<bool> {
+    Ok(list_children(layout, cluster_name).await?.iter().flatten().any(procfs::Child::looks_like_walreceiver))
 }
 
 /// Whether a login waits for a lock on a system catalog. If the primary was lost while it held that lock, only
 /// a promotion releases it. Always false with `update_process_title = off`.
-pub fn has_locked_login(postmaster: i32, cluster_name: &str) -> std::io::Result<bool> {
-    Ok(procfs::children(postmaster, cluster_name)?.iter().any(procfs::Child::waits_at_login))
+pub async fn has_locked_login(postmaster: i32, cluster_name: &str) -> std::io::Result<bool> {
+    let cluster_name = cluster_name.to_owned();
+    let children = off_thread::run(move || procfs::children(postmaster, &cluster_name)).await?;
+    Ok(children.iter().any(procfs::Child::waits_at_login))
 }
 
 /// Requests a promotion as `pg_ctl promote` does: writes the file `promote` and signals the postmaster.
@@ -94,15 +96,18 @@ pub struct PromotionRequest<'a>(&'a Layout);
 impl<'a> PromotionRequest<'a> {
     /// Writes the file `promote`. The postmaster removes that file during startup, so call this only after
     /// the postmaster has answered a connection attempt. A rejection counts as an answer.
-    pub fn write(layout: &'a Layout) -> std::io::Result<Self> {
-        std::fs::write(layout.data().join("promote"), "")?;
+    pub async fn write(layout: &'a Layout) -> std::io::Result<Self> {
+        let path = layout.data().join("promote");
+        // The order keeps a late write away from the next run of the server.
+        run_in_order(move || std::fs::write(path, "")).await??;
         Ok(Self(layout))
     }
 
     /// Makes the postmaster look for the file `promote`. The postmaster ignores the signal if it cannot
     /// promote yet, so repeat this call until recovery has ended.
-    pub fn signal(&self) -> std::io::Result<()> {
-        match postmaster_pid(self.0) {
+    pub async fn signal(&self) -> std::io::Result<()> {
+        let layout = self.0.clone();
+        match off_thread::run(move || postmaster_pid(&layout)).await {
             Some(postmaster) => signal(postmaster, Signal::USR1),
             None => Err(std::io::ErrorKind::NotFound.into()),
         }

@@ -194,7 +194,8 @@ impl Session {
         timeout: Duration,
         options: SessionOptions<'_>,
     ) -> Result<Self, ConnectError> {
-        let settings = SessionSettings::of_superuser(running_major(layout))
+        let major = tokio::time::timeout(timeout, running_major(layout)).await;
+        let settings = SessionSettings::of_superuser(major.map_err(|_| ConnectError::Timeout(timeout))?)
             .with("statement_timeout", &options.statement_timeout.as_millis().to_string())
             .with_all(options.overrides)
             .options();

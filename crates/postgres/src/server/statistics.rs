@@ -18,7 +18,7 @@ use crate::server::session::{ConnectError, Session, SessionOptions, SqlError, co
 const WHAT: &str = "read statistics";
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// Measuring the databases visits each of their files.
-const SIZES_TIMEOUT: &str = "SET statement_timeout = '20s'";
+const SIZES_TIMEOUT: &str = "SET statement_timeout = '120s'";
 
 /// One metric.
 #[derive(Debug, Clone, PartialEq)]
@@ -68,12 +68,12 @@ impl Statistics {
         let version: i32 =
             self.0.value(WHAT, "SELECT current_setting('server_version_num')::int", &[]).await?;
         let checkpoints = if version >= 170_000 { &queries::CHECKPOINTER } else { &queries::BGWRITER };
-        Ok(queries::COMMON.iter().chain([checkpoints]))
+        Ok(queries::COMMON.iter().chain([checkpoints, &queries::WAL_FILES]))
     }
 
     /// The size of each database. Empty on a standby, where a long query could hold up replay.
     pub async fn sizes(self) -> Result<Vec<Series>, SqlError> {
-        let patient = Self(self.0.with_timeout(Duration::from_secs(21)));
+        let patient = Self(self.0.with_timeout(Duration::from_secs(121)));
         patient.0.batch(WHAT, SIZES_TIMEOUT).await?;
         patient.run_query(&queries::SIZES).await
     }

@@ -44,7 +44,7 @@ impl FormerVersion {
 /// Each name begins with its database. Instead of too many, this returns a `REINDEX DATABASE` for each database.
 /// Other relations that depend on Unicode follow, each with its remedy.
 pub async fn indexes_to_rebuild(layout: &Layout) -> Result<Vec<String>, UpgradeError> {
-    let (mut indexes, collations, relations) = match FormerVersion::file(&layout.data()).load()? {
+    let (mut indexes, collations, relations) = match FormerVersion::file(&layout.data()).read().await? {
         Some(former) => (of_text_search(layout, former.major).await?, former.collations, former.unicode),
         None => (BTreeSet::new(), CollationVersions::new(), UnicodeRelations::default()),
     };

@@ -79,7 +79,7 @@ impl CheckSession {
             .user(role)
             .dbname(database)
             .application_name(APPLICATION_NAME)
-            .options(SessionSettings::for_users_sql(running_major(layout)).options());
+            .options(SessionSettings::for_users_sql(running_major(layout).await).options());
         let failed = |error| classify_connect_error(error, timeout);
         let (client, connection) = config.connect(NoTls).await.map_err(failed)?;
         let driver = tokio::spawn(async move {

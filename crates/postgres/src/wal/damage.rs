@@ -34,18 +34,20 @@ pub async fn examine(
         return Ok(WalAt::Record);
     }
     let last_byte = Position { lsn: Lsn(received.0 - 1), ..at };
-    let timeline =
-        reader.later_timelines(last_byte).map_err(WalReadError::Files)?.pop_last().unwrap_or(at.timeline);
+    let timeline = reader.later_timelines(last_byte).await?.pop_last().unwrap_or(at.timeline);
     // A walsender splits a record only at the end of a page.
+    let timelines = [at.timeline, timeline];
     let is_partial = |from: Lsn| {
-        received.0.is_multiple_of(PAGE)
-            && [at.timeline, timeline].iter().any(|it| reader.is_partial_record(*it, from, received))
+        reader.off_thread(move |reader| {
+            received.0.is_multiple_of(PAGE)
+                && timelines.iter().any(|it| reader.is_partial_record(*it, from, received))
+        })
     };
     // A damaged length makes a record look partial, but then other records follow it.
     let next_page = Lsn((at.lsn.0 + 1).next_multiple_of(PAGE));
     let lsn = match reader.clone().until(received).range(timeline, next_page, patience).await? {
-        None if is_partial(at.lsn) => return Ok(WalAt::End),
-        Some((_, end)) if end < received && is_partial(end) => end,
+        None if is_partial(at.lsn).await => return Ok(WalAt::End),
+        Some((_, end)) if end < received && is_partial(end).await => end,
         _ => received,
     };
     Ok(WalAt::Damage { true_end: Position { timeline, lsn } })

@@ -110,6 +110,11 @@ impl History {
         }
     }
 
+    /// [`Self::load`] on another thread.
+    pub async fn read(wal: PathBuf, timeline: Timeline) -> Result<Option<Self>, HistoryError> {
+        crate::files::off_thread::run(move || Self::load(&wal, timeline)).await
+    }
+
     pub fn render(&self) -> String {
         let mut out = String::new();
         for fork in &self.lines {

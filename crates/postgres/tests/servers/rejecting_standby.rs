@@ -33,7 +33,7 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
     two.stop(ShutdownMode::Fast).await;
 
     two.try_start_standby_of(&one).await;
-    wait_until("a walreceiver runs", async || has_walreceiver(&two.layout, "pg").unwrap()).await;
+    wait_until("a walreceiver runs", async || has_walreceiver(&two.layout, "pg").await.unwrap()).await;
     assert!(matches!(two.observe().await, Observation::Starting { .. }), "{:?}", two.observe().await);
     two.stop(ShutdownMode::Immediate).await;
 
@@ -47,19 +47,19 @@ each_major!(p29_a_standby_that_answers_nobody_streams_tells_its_end_and_is_promo
     let reader = two.reader().await;
     let end = find_end_of_files(&two.layout, &reader, &control, TIMEOUT).await.unwrap().expect("consistent");
     assert_eq!(end.lsn, flushed, "everything that was streamed");
-    assert!(!has_walreceiver(&two.layout, "pg").unwrap());
+    assert!(!has_walreceiver(&two.layout, "pg").await.unwrap());
     two.wait_for("silence", |seen| matches!(seen, Observation::Starting { .. })).await;
 
     let layout = two.layout.clone();
-    let request = PromotionRequest::write(&layout).unwrap();
+    let request = PromotionRequest::write(&layout).await.unwrap();
     let start = Instant::now();
     while !matches!(two.observe().await, Observation::Primary(_)) {
         assert!(start.elapsed() < TIMEOUT, "it is not promoted");
-        request.signal().unwrap();
+        request.signal().await.unwrap();
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
     // The agent may repeat the signal after the promotion has begun. That must not recreate `promote`.
-    request.signal().unwrap();
+    request.signal().await.unwrap();
     assert!(!layout.data().join("promote").exists(), "the request outlives the promotion");
     assert_eq!(two.count("t").await, 1, "the open transaction's rows are not there");
 });

@@ -101,7 +101,7 @@ impl Shadow {
 
     async fn replay(&self) {
         let (session, released) = (self.member.session().await, self.spool.point().position.lsn);
-        replay::wake(&self.member.layout, "pg").unwrap();
+        replay::wake(&self.member.layout, "pg").await.unwrap();
         let replayed = async || replay::progress(&session).await.unwrap().replayed;
         wait_until("the released WAL is replayed", async || replayed().await >= Some(released)).await;
         assert_eq!(replayed().await, Some(released));

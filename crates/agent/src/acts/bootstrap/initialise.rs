@@ -13,7 +13,7 @@ use ha::{Bootstrap, MemberId, Record};
 use postgres::Layout;
 use postgres::command::initdb::{Initdb, LocaleProvider};
 use postgres::files::binaries::Binaries;
-use postgres::files::durable;
+use postgres::files::off_thread;
 
 use super::first_start::{self, NewData};
 use super::{import, init_sql, restore};
@@ -33,7 +33,7 @@ pub(crate) async fn initialise(context: &Context) -> anyhow::Result<()> {
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let promise = context.promise.get();
     ensure!(promise.bootstrap != Bootstrap::Member, "this volume belongs to a recorded cluster");
-    if context.server.layout.data().exists() {
+    if off_thread::exists(context.server.layout.data()).await {
         ensure!(
             promise.bootstrap == Bootstrap::Unrecorded && promise.system_identifier.is_none(),
             "the volume holds data of unknown origin",
@@ -143,7 +143,7 @@ async fn try_restore(
 
 pub(super) async fn remove_unrecorded_data(layout: &Layout) -> anyhow::Result<()> {
     for directory in [layout.import_work(), layout.data()] {
-        tokio::task::spawn_blocking(move || durable::remove_tree(&directory)).await??;
+        off_thread::remove_tree(directory).await?;
     }
     Ok(())
 }

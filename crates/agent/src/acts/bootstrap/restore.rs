@@ -25,7 +25,7 @@ use jiff::Timestamp;
 use kubernetes::{Calls, FieldManager};
 use postgres::catalog::collations::CollationSurvey;
 use postgres::files::binaries::Binaries;
-use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::verification::dropped_database::list_invalid;
 
 use super::init_sql::wait_until_unwanted;
@@ -189,9 +189,9 @@ async fn replay(
     let fresh = context.server.layout.unfinished_data();
     let data = context.server.layout.data();
     let earlier = data.clone();
-    tokio::task::spawn_blocking(move || durable::remove_tree(&earlier)).await??;
+    off_thread::remove_tree(earlier).await?;
     let plan = Box::pin(copy_backup(context, source, info, restore)).await.context(CORRECT_SOURCE)?;
-    tokio::task::spawn_blocking(move || durable::rename(&fresh, &data)).await??;
+    off_thread::rename(fresh, data).await?;
     let end = Box::pin(recovery::recover(context, binaries, source, &plan, original)).await;
     Ok((plan, end.context(CORRECT_SOURCE)?))
 }

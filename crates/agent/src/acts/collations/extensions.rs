@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 
 use postgres::catalog::modules::find_unloadable;
-use postgres::files::durable;
 use postgres::files::durable_file::DurableFile;
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
 use serde::{Deserialize, Serialize};
@@ -25,8 +24,8 @@ fn note_file(server: &LocalServer) -> DurableFile<ModuleNote> {
     DurableFile::new(server.layout.state_directory().join("modules.json"))
 }
 
-fn load_note(server: &LocalServer) -> ModuleNote {
-    let loaded = note_file(server).load().inspect_err(|error| {
+async fn load_note(server: &LocalServer) -> ModuleNote {
+    let loaded = note_file(server).read().await.inspect_err(|error| {
         tracing::warn!(error = telemetry::report(error), "every module that is in use must load");
     });
     loaded.ok().flatten().unwrap_or_default()
@@ -43,7 +42,7 @@ pub(super) fn find_missing_files() -> Option<String> {
 
 /// Finds a module that is in use and no longer loads. Returns the field of the spec to blame, and why.
 pub(super) async fn find_lost_module(server: &LocalServer) -> anyhow::Result<Option<(&'static str, String)>> {
-    let note = load_note(server);
+    let note = load_note(server).await;
     let mut unloadable = find_unloadable(&server.layout).await?;
     unloadable.retain(|module, _| !note.unloadable.contains(module));
     let Some((module, cause)) = unloadable.pop_first() else { return Ok(None) };
@@ -62,8 +61,8 @@ pub(super) async fn note_modules(server: &LocalServer) -> anyhow::Result<()> {
     let mounted = mounted_modules(server)?;
     let unloadable = find_unloadable(&server.layout).await?.into_keys().collect();
     let (note, file) = (ModuleNote { mounted, unloadable }, note_file(server));
-    if note != load_note(server) {
-        durable::run_in_order(move || file.store(&note)).await??;
+    if note != load_note(server).await {
+        file.write(note).await?;
     }
     Ok(())
 }

@@ -4,13 +4,14 @@
 use std::collections::BTreeMap;
 use std::env::consts::ARCH;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api::settings::ClusterIdentity;
 use api::{PostgresClusterStatus, RefusedImage};
 use ha::{Gate, MemberName};
 use kubernetes::FieldManager;
 use postgres::catalog::collations::CollationSurvey;
+use postgres::command::stall::pause_after;
 
 use super::{CollationNote, extensions, refusal};
 use crate::acts::context::Context;
@@ -36,10 +37,12 @@ pub(crate) async fn monitor_collations(context: Arc<Context>) {
             }
             REFUSAL_INTERVAL
         } else if serves && !context.image_check.is_pending() {
-            compare_with_catalog(&context, mix.as_deref()).await.unwrap_or_else(|error| {
+            let began = Instant::now();
+            let least = compare_with_catalog(&context, mix.as_deref()).await.unwrap_or_else(|error| {
                 tracing::info!(error = format!("{error:#}"), "the collations could not be checked");
                 SHORT_INTERVAL
-            })
+            });
+            pause_after(began.elapsed(), least..=LONG_INTERVAL * 8)
         } else {
             POLL_INTERVAL
         };
@@ -91,7 +94,7 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
         tracing::info!(?change, "compared the collations with the catalog");
         context.findings.update(|findings| findings.collations = warning);
     }
-    let note = CollationNote::load(layout);
+    let note = CollationNote::load(layout).await;
     let mut versions = note.versions.clone();
     if is_complete {
         versions.clear();

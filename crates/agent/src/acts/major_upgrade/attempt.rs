@@ -64,7 +64,7 @@ async fn convert_and_pack(
 
     let (path, digest) = (layout.upgrade_archive(), converted.archive);
     context.channel.offer_archive(Some(ArchiveOffer { system_identifier: system, path, digest }));
-    shared.read_marker(layout)?;
+    shared.read_marker(layout).await?;
     Ok(AttemptStep::Packed { checkpoint, end: converted.end })
 }
 
@@ -96,7 +96,7 @@ async fn fetch_and_link(context: &Context, system: u64, from: &Upstream) -> anyh
         .with_context(|| format!("cannot fetch the new catalog from {}", from.member.name))?;
     stored_attempt(context, system)?;
     timed("link", upgrade::link(layout, proof, system, &digest)).await?;
-    shared.read_marker(layout).map(drop)
+    shared.read_marker(layout).await.map(drop)
 }
 
 /// A restarted agent learns from the promise that it has to clean up, so the attempt must be stored there.

@@ -161,7 +161,7 @@ async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
     let Context { server, upgrade: shared, .. } = context;
     let _directory = shared.directory.lock().await;
     shared.results().prepared = None;
-    ensure!(!shared.read_marker(&server.layout)?, "the files of the last attempt are not removed yet");
+    ensure!(!shared.read_marker(&server.layout).await?, "the files of the last attempt are not removed yet");
     let (old, settings) = (server.binaries()?, server_settings(context)?);
     let trust = code_trust(context)?;
     let new = shared.next.open(&old, &server.postmaster, &server.layout, &trust).await?;

@@ -27,7 +27,7 @@ pub(crate) async fn adopt(context: &Context, system: u64) -> anyhow::Result<()> 
         continuity::after_switch(context).await?;
         upgrade::remove_marker(&server.layout).await?;
     }
-    shared.read_marker(&server.layout)?;
+    shared.read_marker(&server.layout).await?;
     shared.update(|state| {
         (state.needs_revert, state.control_file_changed_at) = (false, clock::now());
         state.paused_at = pause_clock::load_start(&context.config.places, system);
@@ -52,7 +52,7 @@ pub(crate) async fn revert(context: &Context) -> anyhow::Result<()> {
     context.channel.offer_archive(None);
     let _ended = shared.next.end_programs(&server.postmaster).await?;
     upgrade::revert(&server.layout).await?;
-    shared.read_marker(&server.layout)?;
+    shared.read_marker(&server.layout).await?;
     shared.update(|state| (state.needs_revert, state.control_file_changed_at) = (false, clock::now()));
     Ok(())
 }
@@ -73,7 +73,10 @@ pub(crate) async fn discard_conversion(context: &Context) -> anyhow::Result<()> 
 pub(super) async fn remove_leftovers(context: &Context) -> anyhow::Result<()> {
     let _directory = context.upgrade.directory.lock().await;
     let layout = &context.server.layout;
-    if upgrade::has_leftovers(layout) && !context.upgrade.read_marker(layout)? {
+    let searched = layout.clone();
+    if postgres::files::off_thread::run(move || upgrade::has_leftovers(&searched)).await
+        && !context.upgrade.read_marker(layout).await?
+    {
         discard_directory(context).await?;
     }
     Ok(())
@@ -85,5 +88,5 @@ async fn discard_directory(context: &Context) -> anyhow::Result<()> {
     shared.results().prepared = None;
     let _ended = shared.next.end_programs(&server.postmaster).await?;
     upgrade::discard(&server.layout).await?;
-    shared.read_marker(&server.layout).map(drop)
+    shared.read_marker(&server.layout).await.map(drop)
 }

@@ -1,6 +1,7 @@
 //! Measures the pause, which begins in one container and ends in the next.
 //!
 //! Its start is kept on the pod's memory volume. If another pod ends the pause, the duration stays unknown.
+#![allow(clippy::disallowed_methods, reason = "the files are in memory")]
 
 use std::path::PathBuf;
 

@@ -7,13 +7,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
+use api::Capability;
 use ha::{Boot, Bootstrap, MemberId, Promise, Record, Upstream};
 use postgres::command::basebackup::{
-    CloneError, fetch_clone, finish_interrupted_removal, install_clone, remove_replaced,
+    CloneError, SourceCheckpoint, fetch_clone, finish_interrupted_removal, install_clone, remove_replaced,
     remove_replaced_tables, set_data_aside,
 };
 use postgres::command::controldata;
+use postgres::files::off_thread;
+use postgres::files::volume::VolumeSpace;
 use postgres::wal::archiver;
 
 use super::clone_from_backup::find_source;
@@ -37,7 +40,7 @@ pub(crate) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     let empty = match context.promise.get().bootstrap {
         Bootstrap::Empty => true,
         // This member began to initialize the cluster, but may have stopped before it created a directory.
-        Bootstrap::Unrecorded => !context.server.layout.has_data(),
+        Bootstrap::Unrecorded => !context.server.layout.finds_data().await,
         Bootstrap::Member => false,
     };
     ensure!(empty, "this volume is not empty");
@@ -59,7 +62,7 @@ pub(crate) async fn replace_by_clone(
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let mut record = ensure_replaceable(context, from).await?;
     finish_interrupted_removal(&context.server.layout).await?;
-    let has_room = free_percent(context)? >= FREE_PERCENT_FOR_TWO_COPIES;
+    let has_room = free_percent(context).await? >= FREE_PERCENT_FOR_TWO_COPIES;
     if !has_room {
         remove_before_clone(context, &record, diverged).await?;
     }
@@ -97,7 +100,7 @@ pub(crate) async fn replace_damaged(context: &Context, from: &Upstream) -> anyho
 
 pub(crate) async fn remove_unfinished(layout: &postgres::Layout) -> anyhow::Result<()> {
     let unfinished = layout.unfinished_data();
-    tokio::task::spawn_blocking(move || postgres::files::durable::remove_tree(&unfinished)).await??;
+    off_thread::remove_tree(unfinished).await?;
     Ok(())
 }
 
@@ -126,10 +129,9 @@ fn lacks_space(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(CloneError::lacks_space)
 }
 
-fn free_percent(context: &Context) -> anyhow::Result<u64> {
-    let volume =
-        rustix::fs::statvfs(context.server.layout.volume()).context("asking for the space on the volume")?;
-    Ok(volume.f_bavail.saturating_mul(100) / volume.f_blocks.max(1))
+async fn free_percent(context: &Context) -> anyhow::Result<u64> {
+    let space = VolumeSpace::measure(&context.server.layout).await?;
+    Ok(space.free.saturating_mul(100) / space.size.max(1))
 }
 
 /// Removes the data directory, or sets it aside if `diverged`. First marks it as unusable in the promise
@@ -144,9 +146,7 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
     } else {
         remove_replaced(&context.server.layout).await?;
     }
-    let layout = context.server.layout.clone();
-    postgres::files::durable::run_in_order(move || postgres::command::rewind::marker(&layout).remove())
-        .await??;
+    postgres::command::rewind::marker(&context.server.layout).delete().await?;
     Ok(())
 }
 
@@ -177,10 +177,19 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     let incarnation = context.promise.get().incarnation;
     let note = |done, total| context.act_progress.note("cloning", done, total);
     note(0, None);
-    let copied =
-        fetch_clone(&binaries, &context.server.layout, &upstream, incarnation, STALL_TIMEOUT, |progress| {
+    let is_paced = context.settings()?.oldest_agent.supports(Capability::LargeDatabases);
+    let checkpoint = if is_paced { SourceCheckpoint::Paced } else { SourceCheckpoint::Fast };
+    let copied = fetch_clone(
+        &binaries,
+        &context.server.layout,
+        &upstream,
+        incarnation,
+        checkpoint,
+        STALL_TIMEOUT,
+        |progress| {
             note(progress.copied, Some(progress.total));
-        });
+        },
+    );
     copied.await?;
     if context.backups.archiving.is_installed() {
         // `pg_basebackup` marks every received segment as archived, but the archive may still lack some.

@@ -10,7 +10,8 @@ use anyhow::{Context as _, ensure};
 use backup::{BackupInfo, PgBackRest};
 use ha::{Lsn, Record, Timeline, Upstream};
 use postgres::command::controldata;
-use postgres::files::durable;
+use postgres::files::off_thread;
+use postgres::files::volume::VolumeSpace;
 use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::{self, History};
 
@@ -49,7 +50,7 @@ pub(super) async fn find_source(context: &Context, record: &Record, from: &Upstr
     let settings = context.settings().ok()?;
     let wanted = settings.backup.as_ref()?;
     let (written, gaps) = (leader_position(context, from)?, context.backups.archiving.gaps().clone());
-    let room = free_bytes(context).ok()?.min(settings.storage_bytes.unwrap_or(u64::MAX));
+    let room = free_bytes(context).await.ok()?.min(settings.storage_bytes.unwrap_or(u64::MAX));
     let directory = directory_of(&settings, record).to_string();
     for repository in wanted.written() {
         if gaps.contains_key(&repository.name) {
@@ -80,9 +81,8 @@ fn leader_position(context: &Context, leader: &Upstream) -> Option<Lsn> {
     context.channel.heard().get(&leader.member.name)?.announcement.flushed
 }
 
-fn free_bytes(context: &Context) -> anyhow::Result<u64> {
-    let volume = rustix::fs::statvfs(context.server.layout.volume())?;
-    Ok(volume.f_bavail.saturating_mul(volume.f_frsize))
+async fn free_bytes(context: &Context) -> anyhow::Result<u64> {
+    Ok(VolumeSpace::measure(&context.server.layout).await?.free)
 }
 
 impl CloneSource {
@@ -96,7 +96,7 @@ impl CloneSource {
         let Err(error) = Box::pin(self.fetch(context, record, from)).await else { return Ok(true) };
         tracing::warn!(error = format!("{error:#}"), "cannot clone from a backup");
         let data = context.server.layout.unfinished_data();
-        tokio::task::spawn_blocking(move || durable::remove_tree(&data)).await??;
+        off_thread::remove_tree(data).await?;
         Ok(false)
     }
 
@@ -116,11 +116,8 @@ impl CloneSource {
             end >= self.backup.lsn.stop.parse()? && begins.is_some_and(|begins| begins <= needs),
             "the archive ends at {end}, and the leader no longer has the WAL after that"
         );
-        let flushed = tokio::task::spawn_blocking(move || {
-            durable::remove(&data.join("recovery.signal"))?;
-            durable::sync_file_system(&data)
-        });
-        flushed.await??;
+        off_thread::remove(data.join("recovery.signal")).await?;
+        off_thread::sync_file_system(data).await?;
         tracing::info!(backup = self.backup.label, %end, "cloned from a backup");
         Ok(())
     }
@@ -145,7 +142,7 @@ impl CloneSource {
             let file = timeline_history::file_name(Timeline(number));
             ensure!(self.repository.fetch(&file, &data).await?, "the archive lacks {file}");
         }
-        let history = History::load(&data.join("pg_wal"), timeline)?.unwrap_or_else(History::first);
+        let history = History::read(data.join("pg_wal"), timeline).await?.unwrap_or_else(History::first);
         ensure!(
             !is_abandoned(&self.backup, &history, size),
             "the backup is not part of the leader's history"
@@ -164,7 +161,7 @@ impl CloneSource {
             }
             end.0 += size.bytes();
             ensure!(
-                free_bytes(context)? > end.0 - begin,
+                free_bytes(context).await? > end.0 - begin,
                 "the volume has no room to replay the WAL since the backup"
             );
             context.act_progress.note("fetching WAL from the archive", end.0 - begin, None);

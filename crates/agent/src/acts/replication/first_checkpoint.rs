@@ -1,17 +1,16 @@
 //! Writes the first checkpoint of a new timeline. No member can rewind to this primary before a checkpoint,
 //! and the next regular checkpoint is minutes away (P22).
 //!
-//! After a failover, members may be waiting to rewind, so the checkpoint runs at full speed. A switchover makes
-//! no member diverge, and the successor has as many dirty pages as the old leader had. So it is paced then,
-//! unless a member waits all the same, because the old leader crashed during its stop.
+//! The new primary has as many dirty pages as the old one had, so the checkpoint is paced. It runs at full speed
+//! only if commits wait for a member that must rewind first.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use ha::{Epoch, Instant, Record, View};
+use ha::{Instant, Names, Postgres, Record, View};
 use postgres::Layout;
 use postgres::command::stall::Sample;
-use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
+use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, pace_first_checkpoint};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
@@ -25,8 +24,6 @@ pub(crate) struct FirstCheckpoint(Mutex<CheckpointState>);
 
 #[derive(Debug, Default)]
 struct CheckpointState {
-    /// The last epoch whose record announced a switchover.
-    switchover_from: Option<Epoch>,
     is_paced: bool,
     task: Option<JoinHandle<()>>,
     /// Ends the pacing of `task`.
@@ -36,16 +33,8 @@ struct CheckpointState {
 
 impl FirstCheckpoint {
     pub(crate) fn observe(&self, record: &Record) {
-        let mut state = self.lock();
-        if record.handover.is_some() {
-            state.switchover_from = Some(record.epoch);
-        } else if state.switchover_from == Some(record.epoch) {
-            // The switchover was called off.
-            state.switchover_from = None;
-        }
         // Until the epoch is committed, clients may be waiting for a rewind.
-        state.is_paced = record.fence_xid.is_some()
-            && state.switchover_from.is_some_and(|from| from.next() == record.epoch);
+        self.lock().is_paced = record.fence_xid.is_some();
     }
 
     pub(crate) fn hurry_for_repairs(&self, record: &Record, view: &View, now: Instant) {
@@ -57,7 +46,8 @@ impl FirstCheckpoint {
                 && said.timeline.is_some_and(|timeline| timeline < record.timeline)
         });
         let mut state = self.lock();
-        state.peer_stranded_since = is_stranded.then(|| state.peer_stranded_since.unwrap_or(now));
+        state.peer_stranded_since =
+            (is_stranded && commits_wait(view)).then(|| state.peer_stranded_since.unwrap_or(now));
         if state.peer_stranded_since.is_some_and(|since| now.since(since) >= REPAIR_SUSPECTED_AFTER) {
             state.hurry.cancel();
         }
@@ -85,16 +75,25 @@ impl FirstCheckpoint {
     }
 }
 
+fn commits_wait(view: &View) -> bool {
+    let Postgres::Primary(primary) = &view.postgres else { return false };
+    let Names::Quorum { members, acks } = &primary.names else { return false };
+    let streams = |member: &&ha::Incarnation| primary.walsenders.get(member).is_some_and(|it| it.streaming);
+    members.iter().filter(streams).count() < *acks as usize
+}
+
 /// No task waits for this checkpoint, so it has no timeout.
 async fn write(layout: &Layout, is_paced: bool, hurry: &CancellationToken) -> Result<(), CheckpointError> {
     if is_paced && has_much_to_write(layout).await.unwrap_or(false) {
-        match hurry.run_until_cancelled(Box::pin(paced_checkpoint(layout, Sample::unknown))).await {
+        match hurry.run_until_cancelled(Box::pin(pace_first_checkpoint(layout))).await {
             Some(Ok(())) => return Ok(()),
             Some(Err(error)) => {
                 tracing::warn!(error = telemetry::report(&error), "the first checkpoint runs at full speed");
             }
             None => {
-                tracing::info!("a member waits for its repair, so the first checkpoint runs at full speed");
+                tracing::info!(
+                    "commits wait for the repair of a member, so the first checkpoint runs at full speed"
+                );
             }
         }
     }
@@ -103,35 +102,18 @@ async fn write(layout: &Layout, is_paced: bool, hurry: &CancellationToken) -> Re
 
 #[cfg(test)]
 mod tests {
-    use ha::Handover;
-
     use super::*;
     use crate::fixtures;
 
     #[test]
-    fn only_the_committed_epoch_after_a_switchover_is_paced() {
-        let committed = |epoch| Record { fence_xid: Some(1), ..fixtures::record(0, epoch) };
-        let announced =
-            || Record { handover: Some(Handover { to: None, request: None, to_site: None }), ..committed(1) };
-        let is_paced_after = |records: &[Record]| {
-            let first = FirstCheckpoint::default();
-            for record in records {
-                first.observe(record);
-            }
-            first.lock().is_paced
-        };
-        assert!(is_paced_after(&[announced(), fixtures::record(0, 2), committed(2)]));
-        assert!(!is_paced_after(&[announced(), fixtures::record(0, 2)]), "not committed");
-        assert!(!is_paced_after(&[committed(1), committed(2)]), "a failover");
-        assert!(!is_paced_after(&[announced(), committed(1), committed(2)]), "called off, then a failover");
-        assert!(!is_paced_after(&[announced(), committed(2), committed(3)]), "a later failover");
-    }
-
-    #[test]
-    fn a_peer_that_stays_on_an_older_timeline_ends_the_pacing() {
-        let hurries = |streams: bool, seconds: u64| {
+    fn a_peer_on_an_older_timeline_ends_the_pacing_only_if_commits_wait_for_it() {
+        let hurries = |names: &Names, streams: bool, seconds: u64| {
             let record = Record { timeline: ha::Timeline(2), ..fixtures::record(0, 2) };
             let mut view = fixtures::view(record.clone(), fixtures::primary(ha::Gate::Open));
+            if let Postgres::Primary(primary) = &mut view.postgres {
+                primary.names = names.clone();
+                primary.walsenders.clear();
+            }
             let first = FirstCheckpoint::default();
             for now in [0, seconds].map(fixtures::seconds) {
                 let (name, mut peer) = fixtures::peer(1, |_| {});
@@ -142,6 +124,9 @@ mod tests {
             }
             first.lock().hurry.is_cancelled()
         };
-        assert_eq!([hurries(false, 4), hurries(false, 5), hurries(true, 60)], [false, true, false]);
+        let needed = Names::Quorum { members: [fixtures::id(1).incarnation].into(), acks: 1 };
+        assert!(hurries(&needed, false, 5));
+        assert!(!hurries(&needed, false, 4) && !hurries(&needed, true, 60));
+        assert!(!hurries(&Names::Alone, false, 60));
     }
 }

@@ -59,7 +59,7 @@ pub(super) async fn find_end_of_log(context: &Context) -> anyhow::Result<Positio
     let control = context.server.read_control_file(&binaries).await?;
     let end = find_end_of_files(&context.server.layout, &reader, &control, WAL_READ_STALL_TIMEOUT).await?;
     let end = end.context("this copy was never consistent, so the end of its WAL is not known")?;
-    ensure!(!has_walreceiver(&context.server.layout, &context.config.cluster)?, "a walreceiver runs");
+    ensure!(!has_walreceiver(&context.server.layout, &context.config.cluster).await?, "a walreceiver runs");
     Box::pin(verify_end(&context.server, None, end)).await?;
     context.server.facts.update(|facts| facts.end = Some(end));
     Ok(end)
@@ -120,14 +120,14 @@ fn note_reading(context: &Context) -> Sample {
 }
 
 async fn promote_by_signal(context: &Context) -> anyhow::Result<()> {
-    let request = PromotionRequest::write(&context.server.layout)?;
+    let request = PromotionRequest::write(&context.server.layout).await?;
     loop {
-        request.signal()?;
+        request.signal().await?;
         match context.server.session().await {
             Ok(session) if !in_recovery(&session).await? => return Ok(()),
             Ok(_) | Err(ConnectError::Starting(_) | ConnectError::Timeout(_)) => {}
             // Waiting logins may have taken all connections.
-            Err(ConnectError::Failed(_)) if context.server.detect_lockout() => {}
+            Err(ConnectError::Failed(_)) if context.server.detect_lockout().await => {}
             Err(error) => bail!("PostgreSQL has exited during its promotion: {error}"),
         }
         tokio::time::sleep(POLL_INTERVAL).await;

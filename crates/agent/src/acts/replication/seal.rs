@@ -41,7 +41,7 @@ pub(crate) async fn seal(context: &Context, below: Epoch) -> anyhow::Result<()> 
     let mut connection = ReplicationConnection::new(&context.server.layout);
     let (stopped, identity) =
         tokio::join!(stop_stream(context), connection.identify_system(STREAM_STOP_TIMEOUT));
-    if identity.is_err() && context.server.detect_lockout() {
+    if identity.is_err() && context.server.detect_lockout().await {
         return rejecting_standby::seal(context, below).await;
     }
     if let Err(error) = stopped {
@@ -70,7 +70,7 @@ pub(crate) async fn find_end_of_log(context: &Context) -> anyhow::Result<Positio
         return rejecting_standby::find_end_of_log(context).await;
     }
     let mut connection = ReplicationConnection::new(&context.server.layout);
-    if connection.identify_system(LOGIN_PATIENCE).await.is_err() && context.server.detect_lockout() {
+    if connection.identify_system(LOGIN_PATIENCE).await.is_err() && context.server.detect_lockout().await {
         return rejecting_standby::find_end_of_log(context).await;
     }
     let end = measure_end_of_log(context, &mut connection).await?;

@@ -66,7 +66,7 @@ impl Feeder {
         context: &Context,
         open: &mut Option<OpenSpool>,
     ) -> anyhow::Result<Option<Rest>> {
-        if !has_usable_copy(context) || !context.server.layout.has_data() {
+        if !has_usable_copy(context) || !context.server.layout.finds_data().await {
             return Ok(None);
         }
         let open = match open {
@@ -101,7 +101,7 @@ impl Feeder {
         if released != before.position || (self.replayed < Some(released.lsn) && !is_woken) {
             self.woken_at = Some(now);
             if context.server.postmaster.current_state().pid().is_some() {
-                replay::wake(&context.server.layout, &context.config.cluster)?;
+                replay::wake(&context.server.layout, &context.config.cluster).await?;
             }
         }
         Ok(rest)

@@ -65,9 +65,8 @@ pub(super) async fn stop(shadow: &Shadow) {
 
 pub(super) async fn watch_volume(context: Arc<Context>) {
     loop {
-        let volume = context.server.layout.volume().to_owned();
         // The volume monitor reports a measurement that fails.
-        if let Ok(Ok(space)) = tokio::task::spawn_blocking(move || VolumeSpace::of(&volume)).await {
+        if let Ok(space) = VolumeSpace::measure(&context.server.layout).await {
             let asked_for = context.settings().ok().and_then(|settings| settings.storage_bytes);
             let full = is_full(space, asked_for, context.shadow.state().full);
             context.shadow.state().full = full;

@@ -53,7 +53,7 @@ pub(crate) async fn without_feed<T>(
     measuring.await?;
     Box::pin(promotion::note_replayed_time(context)).await;
     if let Some(end) = context.server.facts.get().end.filter(|_| may_be_fed) {
-        let forks = History::load(&wal, end.timeline)?.into_iter().flat_map(|history| history.ancestors);
+        let forks = History::read(wal, end.timeline).await?.into_iter().flat_map(|history| history.ancestors);
         let forks = forks.map(|fork| Position { timeline: fork.timeline, lsn: fork.at }).collect();
         context.site.update(|facts| facts.forks = Some((end.timeline, forks)));
     }

@@ -164,9 +164,9 @@ fn served_file(layout: &Layout) -> PathBuf {
 
 /// Whether this member saw a serving leader within the last minute. Its start then waits only briefly for a
 /// store.
-pub(super) fn has_served_lately(layout: &Layout) -> bool {
-    served_file(layout)
-        .metadata()
+pub(super) async fn has_served_lately(layout: &Layout) -> bool {
+    tokio::fs::metadata(served_file(layout))
+        .await
         .and_then(|it| it.modified())
         .is_ok_and(|at| at.elapsed().is_ok_and(|age| age < RECENT))
 }

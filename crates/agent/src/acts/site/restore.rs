@@ -11,7 +11,7 @@ use ha::site::{Feed, StartNotice};
 use ha::{Bootstrap, Lsn, Position, Record, StopMode};
 use postgres::Layout;
 use postgres::command::{basebackup::install_clone, rewind};
-use postgres::files::durable::{self, run_in_order};
+use postgres::files::off_thread;
 
 use super::{SiteConfig, SiteFacts};
 use crate::acts::context::Context;
@@ -108,16 +108,14 @@ pub(super) async fn restore_copy(context: &Context, start: StartNotice) -> anyho
     Ok(())
 }
 
-/// Only the quick steps run in order, because the writes of the promise queue behind them.
 async fn make_data_unfinished(layout: &Layout) -> anyhow::Result<()> {
     let data = layout.data();
     if tokio::fs::try_exists(&data).await? {
         remove_unfinished(layout).await?;
         let unfinished = layout.unfinished_data();
-        run_in_order(move || durable::rename(&data, &unfinished)).await??;
+        off_thread::rename(data, unfinished).await?;
     }
-    let layout = layout.clone();
-    run_in_order(move || rewind::marker(&layout).remove()).await??;
+    rewind::marker(layout).delete().await?;
     Ok(())
 }
 

@@ -34,8 +34,8 @@ impl SiteConfig {
     }
 }
 
-pub(crate) fn start(context: &Arc<Context>) {
-    let served_lately = report::has_served_lately(&context.server.layout);
+pub(crate) async fn start(context: &Arc<Context>) {
+    let served_lately = report::has_served_lately(&context.server.layout).await;
     context.site.update(|facts| facts.served_lately = served_lately);
     tokio::spawn(supervise_tasks(Arc::clone(context)));
 }

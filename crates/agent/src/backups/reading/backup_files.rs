@@ -1,14 +1,14 @@
 //! Copies the files of a backup into a new data directory, and measures the progress.
 
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use backup::{BackupInfo, PgBackRest};
-use postgres::command::stall::{Sample, run_unless_stalled};
-use postgres::files::durable;
+use postgres::command::stall::{Sample, pause_after, run_unless_stalled};
+use postgres::files::off_thread;
 use tokio::time::Instant;
 
 use crate::acts::act_progress::ActProgress;
@@ -18,8 +18,7 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// A resumed copy first compares the checksums of the files that exist, at least this many bytes a second.
 const MIN_COMPARE_RATE: u64 = 10 << 20;
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
-/// The pause between two measurements is at least this many times as long as one of them takes.
-const MEASURE_PAUSE_FACTOR: u32 = 20;
+const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
 
 pub(crate) struct BackupCopy<'a> {
     directory: PathBuf,
@@ -39,12 +38,9 @@ impl<'a> BackupCopy<'a> {
         progress: &'a ActProgress,
     ) -> anyhow::Result<Self> {
         progress.note(what, 0, Some(backup.info.size));
-        let emptied = tokio::task::spawn_blocking(move || {
-            durable::remove_tree(&directory)?;
-            std::fs::DirBuilder::new().mode(0o700).create(&directory)?;
-            anyhow::Ok(directory)
-        });
-        Self::over(emptied.await??, backup, what, progress).await
+        off_thread::remove_tree(directory.clone()).await?;
+        tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await?;
+        Self::over(directory, backup, what, progress).await
     }
 
     /// Keeps those files of a data directory that equal the backup's.
@@ -89,7 +85,8 @@ impl<'a> BackupCopy<'a> {
             };
             self.copied.store(bytes, Ordering::Relaxed);
             self.progress.note(self.what, bytes, Some(self.backup.info.size));
-            tokio::time::sleep(MIN_MEASURE_INTERVAL.max(began.elapsed() * MEASURE_PAUSE_FACTOR)).await;
+            tokio::time::sleep(pause_after(began.elapsed(), MIN_MEASURE_INTERVAL..=MAX_MEASURE_INTERVAL))
+                .await;
         }
     }
 }
@@ -107,6 +104,7 @@ pub(crate) async fn measure(directory: PathBuf) -> anyhow::Result<u64> {
 }
 
 /// Counts blocks, because pgBackRest gives each file its final length before it writes the content.
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 fn allocated_bytes(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {

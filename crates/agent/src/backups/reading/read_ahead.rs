@@ -126,6 +126,7 @@ impl Drop for ReadAhead {
 
 /// Makes a reader's directory, and returns it with the free bytes of the volume. Its name is new, because the
 /// last reader's directory may still be removed in the background. This also removes those that a crash left.
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 fn make_directory(wal: &Path, name: &str) -> anyhow::Result<(PathBuf, u64)> {
     for entry in std::fs::read_dir(wal)? {
         let path = entry?.path();
@@ -139,6 +140,7 @@ fn make_directory(wal: &Path, name: &str) -> anyhow::Result<(PathBuf, u64)> {
     Ok((directory, volume.f_bavail.saturating_mul(volume.f_frsize)))
 }
 
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 fn remove_directory(directory: &Path) {
     if let Err(error) = postgres::files::durable::remove_tree(directory) {
         tracing::warn!(%error, "WAL that was fetched ahead could not be removed");

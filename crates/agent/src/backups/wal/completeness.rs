@@ -30,8 +30,10 @@ pub(crate) async fn keep_checking(
 ) {
     let mut connected = destination.connected.subscribe();
     tokio::time::sleep(FIRST_DELAY).await;
+    let mut checked_from = None;
     while connected.wait_for(|connected| *connected == Some(true)).await.is_ok() {
-        let checked = check(&context, &destination, timeline).await;
+        let checked = check(&context, &destination, timeline, &mut checked_from).await;
+        checked_from = checked_from.filter(|_| checked.is_err());
         if let Err(error) = &checked {
             let (repository, error) = (destination.name(), format!("{error:#}"));
             tracing::warn!(repository, error, "the archive could not be checked for gaps");
@@ -40,14 +42,20 @@ pub(crate) async fn keep_checking(
     }
 }
 
-async fn check(context: &BackupContext, destination: &Destination, timeline: Timeline) -> anyhow::Result<()> {
+/// `checked_from` is the oldest segment that this check has found. A check that has failed goes on there.
+async fn check(
+    context: &BackupContext,
+    destination: &Destination,
+    timeline: Timeline,
+    checked_from: &mut Option<u64>,
+) -> anyhow::Result<()> {
     let repository = repository::open_own(context, destination, "check", None).await?;
     let (info, wal) = (repository.info().await?, OwnWal::load(&context.server, timeline).await?);
     let last = destination.state().last_segment.as_deref().and_then(|last| wal.number(last));
     let Some((first, last)) = first_needed(&info, &wal).zip(last) else { return Ok(()) };
     let mut listed = BTreeSet::new();
     // Only the newest gap matters, because the window begins after it.
-    for number in (first..=last).rev() {
+    for number in (first..=checked_from.unwrap_or(last)).rev() {
         let segment = wal.name(number);
         if !listed.contains(&segment) {
             listed = repository.archived_beside(&info, &segment).await?;
@@ -59,6 +67,7 @@ async fn check(context: &BackupContext, destination: &Destination, timeline: Tim
             }
             break;
         }
+        *checked_from = Some(number);
     }
     Ok(())
 }

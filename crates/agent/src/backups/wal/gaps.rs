@@ -10,7 +10,6 @@ use std::time::Duration;
 use api::{ArchiveGap, GapCause};
 use backup::{BackupInfo, Info, PgBackRest};
 use ha::Lsn;
-use postgres::files::durable::run_in_order;
 use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::History;
 
@@ -21,7 +20,7 @@ use crate::backups::archive_state::{Archiving, Gaps};
 /// Adds the gaps that an earlier agent process has stored on this volume.
 pub(crate) async fn load(archiving: &Archiving) {
     let file = archiving.gaps_file();
-    match async { anyhow::Ok(run_in_order(move || file.load()).await??) }.await {
+    match file.read().await.map_err(anyhow::Error::new) {
         Ok(stored) => {
             for (repository, gap) in stored.unwrap_or_default() {
                 merge_gap(&mut archiving.gaps(), &repository, gap);
@@ -138,7 +137,7 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
 /// records a gap before it drops unarchived WAL to free space, and a full volume must not prevent that drop.
 async fn store(archiving: &Archiving) -> bool {
     let (file, gaps) = (archiving.gaps_file(), archiving.gaps().clone());
-    if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&gaps)).await??) }.await {
+    if let Err(error) = file.write(gaps).await.map_err(anyhow::Error::new) {
         tracing::warn!(error = format!("{error:#}"), "cannot store the gaps of the archive");
         return false;
     }

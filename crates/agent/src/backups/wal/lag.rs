@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use postgres::wal::archiver::{waiting_files, waiting_since};
+use postgres::wal::archiver::waiting_since;
+use tokio::time::Instant;
 
+use super::backlog::Listing;
 use crate::backups::archive_state::destination::Destination;
 use crate::server::local_server::LocalServer;
 
@@ -17,7 +19,8 @@ const CAUGHT_UP: Duration = Duration::from_secs(60);
 /// Never returns.
 pub(crate) async fn keep_measuring(server: Arc<LocalServer>, destination: Arc<Destination>) {
     loop {
-        let lag = measure(&server, &destination).await;
+        let mut due = Instant::now() + INTERVAL;
+        let lag = measure(&server, &destination, &mut due).await;
         let lag = lag.inspect_err(|error| tracing::debug!(%error, "the archive's lag is unknown")).ok();
         {
             let mut state = destination.state();
@@ -27,13 +30,19 @@ pub(crate) async fn keep_measuring(server: Arc<LocalServer>, destination: Arc<De
                 state.status.behind = destination.is_connected() && lag >= limit;
             }
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep_until(due).await;
     }
 }
 
-async fn measure(server: &LocalServer, destination: &Destination) -> anyhow::Result<Duration> {
-    let (layout, size) = (server.layout.clone(), server.segment_size().await?);
-    let mut waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
+/// Postpones `due`, the next measurement, if this one was expensive.
+async fn measure(
+    server: &LocalServer,
+    destination: &Destination,
+    due: &mut Instant,
+) -> anyhow::Result<Duration> {
+    let size = server.segment_size().await?;
+    let Listing { files: mut waiting, next_due } = Listing::make(&server.layout).await?;
+    *due = next_due.max(*due);
     waiting
         .retain(|file| size.parse_file_name(file).is_some() && !destination.state().settled.contains(file));
     for segment in waiting {

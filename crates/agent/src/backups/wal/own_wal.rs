@@ -14,7 +14,7 @@ pub(crate) struct OwnWal {
 impl OwnWal {
     pub(crate) async fn load(server: &LocalServer, timeline: Timeline) -> anyhow::Result<Self> {
         // Like PostgreSQL, assume that a timeline without a history file has no ancestors.
-        let history = History::load(&server.layout.wal(), timeline)?;
+        let history = History::read(server.layout.wal(), timeline).await?;
         let history = history.unwrap_or_else(|| History::new(timeline, Vec::new()));
         Ok(Self { history, size: server.segment_size().await? })
     }

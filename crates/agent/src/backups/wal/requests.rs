@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::GapCause;
-use postgres::wal::archiver::waiting_files;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
+use tokio::sync::Mutex;
 use tokio::time::MissedTickBehavior;
 
-use super::backlog::{self, Backlog};
+use super::backlog::{self, Backlog, WaitingCount};
 use super::gaps;
 use crate::backups::BackupContext;
 use crate::backups::archive_state::duty::{Verdict, verdict_for};
@@ -37,10 +37,11 @@ pub(crate) async fn serve(context: Arc<BackupContext>) {
             }
         }
     };
+    let waiting = Arc::new(Mutex::new(WaitingCount::default()));
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(answer(Arc::clone(&context), stream));
+                tokio::spawn(answer(Arc::clone(&context), Arc::clone(&waiting), stream));
             }
             Err(error) => {
                 tracing::warn!(%error, "the socket for archive_command has failed, so WAL is not archived");
@@ -50,6 +51,7 @@ pub(crate) async fn serve(context: Arc<BackupContext>) {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "the directory is in memory")]
 fn listen(context: &BackupContext) -> anyhow::Result<UnixListener> {
     let (directory, socket) = (&context.archiving.directory, context.archiving.socket());
     std::fs::create_dir_all(directory).with_context(|| format!("making {}", directory.display()))?;
@@ -58,7 +60,7 @@ fn listen(context: &BackupContext) -> anyhow::Result<UnixListener> {
     UnixListener::bind(&socket).with_context(|| format!("listening on {}", socket.display()))
 }
 
-async fn answer(context: Arc<BackupContext>, stream: UnixStream) {
+async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     let mut file = String::new();
@@ -67,7 +69,8 @@ async fn answer(context: Arc<BackupContext>, stream: UnixStream) {
     }
     let mut rest = String::new();
     tokio::select! {
-        () = wait_until_removable(&context, file.trim_end()) => {
+        () = wait_until_removable(&context, &waiting, file.trim_end()) => {
+            waiting.lock().await.release_one();
             if let Err(error) = write.write_all(DONE.as_bytes()).await {
                 tracing::debug!(%error, "archive_command has closed its connection before the answer");
             }
@@ -77,7 +80,7 @@ async fn answer(context: Arc<BackupContext>, stream: UnixStream) {
 }
 
 /// Returns when PostgreSQL may remove the file.
-async fn wait_until_removable(context: &BackupContext, file: &str) {
+async fn wait_until_removable(context: &BackupContext, waiting: &Mutex<WaitingCount>, file: &str) {
     let mut duties = context.archiving.duty.subscribe();
     let mut destinations = context.archiving.destinations.subscribe();
     for destination in &*destinations.borrow() {
@@ -97,7 +100,7 @@ async fn wait_until_removable(context: &BackupContext, file: &str) {
             _ = destinations.changed() => continue,
             _ = measure.tick() => {}
         }
-        let backlog = measure_backlog(&context.server).await;
+        let backlog = measure_backlog(&context.server, &mut *waiting.lock().await).await;
         let failing: Vec<_> = lacking.iter().map(|it| it.state().archive_problem.is_some()).collect();
         if backlog::must_drop(backlog, verdict, &failing) {
             tracing::warn!(
@@ -120,12 +123,8 @@ async fn wait_until_removable(context: &BackupContext, file: &str) {
 }
 
 /// Returns `None` if the size of the backlog or its limit is unknown.
-async fn measure_backlog(server: &LocalServer) -> Option<Backlog> {
+async fn measure_backlog(server: &LocalServer, waiting: &mut WaitingCount) -> Option<Backlog> {
     let (share, size) = (server.retention()?.limit_for_absent_members(), *server.known_segment_size.get()?);
-    let layout = server.layout.clone();
-    let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await.ok()?.ok()?;
-    Some(Backlog {
-        bytes: u64::try_from(waiting.len()).unwrap_or(u64::MAX).saturating_mul(size.bytes()),
-        share,
-    })
+    let count = waiting.get(&server.layout).await.ok()?;
+    Some(Backlog { bytes: u64::try_from(count).unwrap_or(u64::MAX).saturating_mul(size.bytes()), share })
 }

@@ -22,10 +22,12 @@ use ha::{Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use postgres::failover::promote::flush_position;
-use postgres::wal::archiver::{is_marked_archived, waiting_files, waiting_since};
+use postgres::files::off_thread;
+use postgres::wal::archiver::{is_marked_archived, waiting_since};
 use postgres::wal::zero_padding;
 use tokio::time::Instant;
 
+use super::backlog::Listing;
 use super::own_wal::OwnWal;
 use super::transfers::{self, MAX_AT_ONCE, Transfers};
 use super::{gaps, history_files, window_end};
@@ -55,6 +57,7 @@ struct Pusher<'a> {
     secrets_problem: Option<String>,
     pause: Duration,
     reported: Option<Instant>,
+    listing_due: Instant,
     pushes: Transfers<Push, Result<(), Error>>,
 }
 
@@ -115,6 +118,7 @@ impl<'a> Pusher<'a> {
             secrets_problem: None,
             pause: MIN_BACKOFF,
             reported: None,
+            listing_due: Instant::now(),
             pushes: Transfers::new(1),
         }
     }
@@ -145,15 +149,19 @@ impl<'a> Pusher<'a> {
         let wal = OwnWal::load(&self.context.server, self.timeline).await?;
         let repository = self.connect(&wal).await?;
         loop {
-            self.start_waiting(&repository, &wal).await?;
-            let is_idle = self.pushes.keys().next().is_none();
-            if is_idle {
-                self.report_success();
+            let mut pause = self.listing_due.saturating_duration_since(Instant::now());
+            if pause.is_zero() {
+                self.start_waiting(&repository, &wal).await?;
+                pause = BUSY_POLL_INTERVAL;
+                if self.pushes.keys().next().is_none() {
+                    self.report_success();
+                    pause = POLL_INTERVAL;
+                }
             }
             tokio::select! {
                 Some(ended) = self.pushes.next() => self.finish(&wal, ended?).await?,
                 () = self.destination.wal_ready.notified() => {}
-                () = tokio::time::sleep(if is_idle { POLL_INTERVAL } else { BUSY_POLL_INTERVAL }) => {}
+                () = tokio::time::sleep(pause) => {}
                 () = self.destination.backup_failed.notified() => return Ok(()),
             }
         }
@@ -161,8 +169,8 @@ impl<'a> Pusher<'a> {
 
     /// Starts a push for each file that waits. Returns when the last one has started.
     async fn start_waiting(&mut self, repository: &PgBackRest, wal: &OwnWal) -> anyhow::Result<()> {
-        let layout = self.context.server.layout.clone();
-        let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
+        let Listing { files: waiting, next_due } = Listing::make(&self.context.server.layout).await?;
+        self.listing_due = next_due;
         let files: Vec<String> = {
             let settled = &mut self.destination.state().settled;
             settled.retain(|file| waiting.contains(file));
@@ -211,7 +219,7 @@ impl<'a> Pusher<'a> {
         let last = info.last_segment().and_then(|last| wal.last_archived(last, &record));
         // An aborted push may have left its copy behind.
         let copies = self.directory_of_copies();
-        tokio::task::spawn_blocking(move || postgres::files::durable::remove_tree(&copies)).await??;
+        off_thread::remove_tree(copies).await?;
         if let Some(last) = last {
             self.fill_holes(&repository, &info, wal, last).await?;
         }
@@ -220,8 +228,12 @@ impl<'a> Pusher<'a> {
             .start_notice()
             .and_then(ha::site::StartNotice::fork)
             .map(|fork| wal.size.segment(fork.lsn));
-        let last =
-            last.or_else(|| fork.filter(|first| self.path_of(&wal.name(*first)).exists())?.checked_sub(1));
+        let last = match (last, fork) {
+            (None, Some(first)) if off_thread::exists(self.path_of(&wal.name(first))).await => {
+                first.checked_sub(1)
+            }
+            _ => last,
+        };
         destination.state().last_segment = last.map(|number| wal.name(number));
         window_end::adopt(&context.archiving, destination, wal, last);
         let upcoming = self.first_upcoming(wal).await?;
@@ -238,8 +250,7 @@ impl<'a> Pusher<'a> {
     async fn first_upcoming(&self, wal: &OwnWal) -> anyhow::Result<u64> {
         // Read the position first, so that the listing has the mark of every segment before it.
         let open = wal.size.segment(flush_position(&*self.context.server.session().await?).await?);
-        let layout = self.context.server.layout.clone();
-        let waiting = tokio::task::spawn_blocking(move || waiting_files(&layout)).await??;
+        let waiting = Listing::make(&self.context.server.layout).await?.files;
         Ok(waiting.iter().filter_map(|file| wal.number(file)).fold(open, u64::min))
     }
 
@@ -396,6 +407,7 @@ impl<'a> Pusher<'a> {
 
     /// Copies a segment that this member has received as a standby, if its padding is not the primary's. All
     /// members then push the same content, which the archive accepts any number of times.
+    #[allow(clippy::disallowed_methods, reason = "on another thread")]
     async fn copy_with_zero_padding(&self, wal: &OwnWal, number: u64) -> anyhow::Result<Option<PathBuf>> {
         let (path, start) = (self.path_of(&wal.name(number)), Lsn(number * wal.size.bytes()));
         let directory = self.directory_of_copies();

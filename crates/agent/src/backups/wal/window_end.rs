@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use postgres::files::durable::run_in_order;
 
 use super::gaps;
 use super::own_wal::OwnWal;
@@ -17,7 +16,7 @@ use crate::peers::WindowEnd;
 /// Adds the ends that an earlier agent process has stored on this volume.
 pub(crate) async fn load(archiving: &Archiving) {
     let file = archiving.window_ends_file();
-    match async { anyhow::Ok(run_in_order(move || file.load()).await??) }.await {
+    match file.read().await.map_err(anyhow::Error::new) {
         Ok(stored) => {
             for (repository, end) in stored.unwrap_or_default() {
                 archiving.window_ends().entry(repository).or_insert(end);
@@ -39,7 +38,7 @@ pub(crate) async fn keep_stored(archiving: &Archiving) {
             continue;
         }
         stored.clone_from(&ends);
-        if let Err(error) = async { anyhow::Ok(run_in_order(move || file.store(&ends)).await??) }.await {
+        if let Err(error) = file.write(ends).await.map_err(anyhow::Error::new) {
             tracing::warn!(error = format!("{error:#}"), "cannot store the end of the restorable window");
         }
     }

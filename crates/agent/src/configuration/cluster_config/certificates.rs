@@ -126,7 +126,7 @@ impl ClusterConfigWatch {
                     tracing::warn!(kind = kind.name(), %error, "the local copy of a certificate cannot be read");
                 }
             }
-            if copy.exists()
+            if postgres::files::off_thread::exists(copy.clone()).await
                 && let Err(error) = remove_file(former).await
             {
                 tracing::warn!(
@@ -211,6 +211,7 @@ pub(super) fn parse_identity(secret: &Secret) -> Option<TlsIdentity> {
     })
 }
 
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 async fn remove_file(path: PathBuf) -> anyhow::Result<bool> {
     Ok(tokio::task::spawn_blocking(move || durable::remove(&path)).await??)
 }

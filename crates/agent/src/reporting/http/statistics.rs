@@ -7,6 +7,7 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use postgres::command::stall::pause_after;
 use postgres::files::layout::Layout;
 use postgres::server::statistics::{Series, Statistics};
 use tokio::sync::{Notify, watch};
@@ -45,7 +46,9 @@ impl StatisticsHandle {
 }
 
 async fn read_on_demand(layout: Layout, wanted: Arc<Notify>, readings: watch::Sender<Reading>) {
-    let (mut sizes, mut sizes_due) = (String::new(), Instant::now());
+    let sizes_wanted = Arc::new(Notify::new());
+    let (measured, sizes) = watch::channel(String::new());
+    tokio::spawn(measure_sizes_on_demand(layout.clone(), Arc::clone(&sizes_wanted), measured));
     loop {
         wanted.notified().await;
         let mut text = String::new();
@@ -63,21 +66,30 @@ async fn read_on_demand(layout: Layout, wanted: Arc<Notify>, readings: watch::Se
             "# TYPE pg_exporter_last_scrape_error gauge\npg_exporter_last_scrape_error {}\n",
             u8::from(!is_complete)
         );
-        if !is_complete {
-            (sizes, sizes_due) = (String::new(), Instant::now());
-        }
-        text.push_str(&sizes);
-        let next = Instant::now() + MIN_INTERVAL;
-        readings.send_replace(Some((Instant::now(), text.into())));
         // The sizes are measured after the answer, and serve the next scrapes.
-        if let Some(session) = session.filter(|_| is_complete && Instant::now() >= sizes_due) {
-            sizes.clear();
-            for series in session.sizes().await.inspect_err(log_failure).unwrap_or_default() {
-                write_series(&mut sizes, &series);
-            }
-            sizes_due = Instant::now() + SIZES_INTERVAL;
+        if session.is_some() {
+            text.push_str(&sizes.borrow());
+            sizes_wanted.notify_one();
         }
-        tokio::time::sleep_until(next).await;
+        readings.send_replace(Some((Instant::now(), text.into())));
+        drop(session);
+        tokio::time::sleep(MIN_INTERVAL).await;
+    }
+}
+
+/// This visits every file of every database, so it has a task and a session of its own.
+async fn measure_sizes_on_demand(layout: Layout, wanted: Arc<Notify>, sizes: watch::Sender<String>) {
+    loop {
+        wanted.notified().await;
+        let began = Instant::now();
+        let mut text = String::new();
+        if let Ok(session) = Statistics::open(&layout).await {
+            for series in session.sizes().await.inspect_err(log_failure).unwrap_or_default() {
+                write_series(&mut text, &series);
+            }
+        }
+        sizes.send_replace(text);
+        tokio::time::sleep(pause_after(began.elapsed(), SIZES_INTERVAL..=SIZES_INTERVAL * 60)).await;
     }
 }
 

@@ -65,6 +65,7 @@ pub(super) fn start(server: Arc<LocalServer>) -> io::Result<()> {
 }
 
 /// The content changes, because some file systems skip a write of the same bytes.
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 fn write_block(path: &Path, now: Instant) -> io::Result<()> {
     let file = File::options().write(true).create(true).truncate(false).mode(0o600).open(path)?;
     file.write_all_at(&now.0.to_le_bytes().repeat(512), 0)?;

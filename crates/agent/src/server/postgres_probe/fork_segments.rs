@@ -45,6 +45,7 @@ impl ForkSegments {
     }
 }
 
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 async fn supply(server: &LocalServer, timeline: Timeline) -> anyhow::Result<()> {
     let size = server.segment_size().await?;
     let wal = server.layout.wal();

@@ -52,6 +52,7 @@ pub(super) struct SupervisorLink {
 
 /// Returns the control socket, which the supervisor passes as standard input. Replaces standard input with
 /// `/dev/null`, so that child processes do not inherit the socket.
+#[allow(clippy::disallowed_methods, reason = "/dev/null")]
 pub(super) fn from_standard_input() -> Result<OwnedFd, LinkError> {
     let take = || {
         let stdin = io::stdin();

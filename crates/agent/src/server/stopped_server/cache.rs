@@ -32,8 +32,8 @@ pub(crate) struct DataDirectoryStamp {
 }
 
 impl DataDirectoryStamp {
-    pub(crate) fn of(layout: &Layout, bootstrap: Bootstrap, acts_ended: u64) -> Self {
-        let control = std::fs::metadata(layout.data().join("global").join("pg_control")).ok();
+    pub(crate) async fn of(layout: &Layout, bootstrap: Bootstrap, acts_ended: u64) -> Self {
+        let control = tokio::fs::metadata(layout.data().join("global").join("pg_control")).await.ok();
         let control = control.map(|it| (it.dev(), it.ino(), it.size(), it.mtime(), it.mtime_nsec()));
         let acts = control.is_none().then_some(acts_ended);
         Self { bootstrap, control, acts }

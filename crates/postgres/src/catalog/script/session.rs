@@ -83,7 +83,7 @@ impl ScriptSession {
     async fn connect(layout: &Layout, database: &str) -> Result<Self, RunError> {
         let stream = UnixStream::connect(layout.socket()).await?;
         let mut session = Self { stream, buffer: BytesMut::with_capacity(1024), process: 0 };
-        let options = SessionSettings::for_users_sql(running_major(layout)).with_all(OPTIONS).options();
+        let options = SessionSettings::for_users_sql(running_major(layout).await).with_all(OPTIONS).options();
         let parameters = [
             ("user", SUPERUSER),
             ("database", database),

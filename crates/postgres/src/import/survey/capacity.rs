@@ -67,7 +67,7 @@ pub(super) async fn check_space(
     const QUERY: &str = "SELECT pg_size_bytes(current_setting('max_wal_size'))";
     let wal: i64 = local.value("read max_wal_size", QUERY, &[]).await?;
     let data = databases.iter().map(|database| database.contents.bytes).sum();
-    Ok(lack_of_space(data, wal.unsigned_abs(), VolumeSpace::of(layout.volume())?))
+    Ok(lack_of_space(data, wal.unsigned_abs(), VolumeSpace::measure(layout).await?))
 }
 
 fn lack_of_space(data: u64, max_wal: u64, volume: VolumeSpace) -> Option<Obstacle> {

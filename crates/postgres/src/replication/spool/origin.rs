@@ -18,7 +18,7 @@ pub(super) async fn end_of_copy(reader: &WalReader, control: &ControlData) -> Re
     let mut end = end_of_files(reader, control, READ_TIMEOUT).await?;
     // From an archive, the segment with a fork comes only under the name of the new timeline. A record that
     // crosses into that segment cannot be read on either timeline, so go on after it.
-    while let Some(later) = reader.first_later_segment(end).map_err(WalReadError::Files)? {
+    while let Some(later) = reader.first_later_segment(end).await? {
         let Some(record) = reader.record_at_or_after(later, READ_TIMEOUT).await? else { break };
         end = end_after(reader, Position { lsn: record.start, ..later }, READ_TIMEOUT).await?;
     }

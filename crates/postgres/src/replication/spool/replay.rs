@@ -4,10 +4,9 @@ use ha::Lsn;
 use jiff::Timestamp;
 use rustix::process::Signal;
 
-use crate::command::procfs;
 use crate::files::layout::Layout;
 use crate::server::session::{Session, SqlError, column, lsn_column};
-use crate::server::{postmaster_pid, signal};
+use crate::server::{list_children, signal};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReplayProgress {
@@ -45,8 +44,7 @@ SELECT (extract(epoch FROM coalesce(pg_last_xact_replay_timestamp(), checkpoint_
 
 /// Makes the startup process look into `pg_wal` now, instead of after `wal_retrieve_retry_interval`. Only that
 /// process gets the signal, because a reload of the whole server would be logged.
-pub fn wake(layout: &Layout, cluster_name: &str) -> std::io::Result<()> {
-    let Some(postmaster) = postmaster_pid(layout) else { return Ok(()) };
-    let children = procfs::children(postmaster, cluster_name)?;
+pub async fn wake(layout: &Layout, cluster_name: &str) -> std::io::Result<()> {
+    let children = list_children(layout, cluster_name).await?.unwrap_or_default();
     children.iter().filter(|child| child.recovers()).try_for_each(|child| signal(child.pid, Signal::HUP))
 }

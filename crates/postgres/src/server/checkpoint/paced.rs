@@ -10,6 +10,7 @@
 //! No setting is changed. If the caller gives up or crashes, what remains is an ordinary spread checkpoint,
 //! which a `CHECKPOINT` or a shutdown completes at full speed. Tested by `tests/servers/paced_checkpoint.rs`.
 
+use std::convert::Infallible;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::OwnedFd;
@@ -21,26 +22,28 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use tokio::sync::oneshot;
 
-use super::{CONNECT_TIMEOUT, CheckpointError, open_without_timeout};
-use crate::command::stall::{Sample, run_unless_stalled};
+use super::{CONNECT_TIMEOUT, CheckpointError, checkpoint, open_without_timeout};
+use crate::command::stall::{Sample, poll_interval, run_unless_stalled};
 use crate::files::layout::Layout;
 use crate::server::checkpointer_pid;
-use crate::server::session::Session;
+use crate::server::session::{Session, SqlError};
 
 /// Up to this many bytes are written at full speed, which takes about a second on a slow disk.
 const LITTLE: i64 = 32 << 20;
 /// 4 MiB, which is the most that a commit has to wait for.
-const SLICE_PAGES: usize = 512;
+const SLICE_PAGES: u64 = 512;
+const PAGE_BYTES: u64 = 8192;
 /// Signals do not queue up, so the checkpointer needs a moment for each. With the kernel's timer slack, this
 /// pause limits the checkpoint to roughly 100 MB/s.
 const PAGE_PAUSE: Duration = Duration::from_micros(10);
 const MAX_SLICE_PAUSE: Duration = Duration::from_secs(1);
 const IDLE_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Whether the next checkpoint of a primary is worth pacing. PostgreSQL does not count its dirty pages, so
-/// the WAL since the last checkpoint serves as an estimate.
+/// the WAL since the last checkpoint serves as an estimate. A change of a page can take as little as 500 bytes of it.
 pub async fn has_much_to_write(layout: &Layout) -> Result<bool, CheckpointError> {
-    const QUERY: &str = "SELECT least(pg_current_wal_insert_lsn() - redo_lsn, \
+    const QUERY: &str = "SELECT least((pg_current_wal_insert_lsn() - redo_lsn) * 16, \
         pg_size_bytes(current_setting('shared_buffers')))::int8 FROM pg_control_checkpoint()";
     let session = Session::open(layout, CONNECT_TIMEOUT).await?;
     Ok(session.value::<i64>("count the bytes for a checkpoint", QUERY, &[]).await? > LITTLE)
@@ -62,8 +65,78 @@ pub async fn paced_checkpoint(
     let session = open_without_timeout(layout).await?;
     let work = async {
         session.rows("prepare a paced checkpoint", PREPARE, &[]).await?;
-        let checkpointer = Checkpointer::find(&session).await?;
-        let probe = layout.state_directory().join("flush-probe");
+        pace_during(layout, &session, session.batch("write a paced checkpoint", SPREAD_CHECKPOINT)).await
+    };
+    run_unless_stalled(work, sample).await??;
+    tracing::info!("the paced checkpoint is done");
+    Ok(())
+}
+
+/// Paces the spread checkpoint that PostgreSQL requests after a promotion, and any that runs before it. Returns
+/// when the control file shows the new timeline.
+pub async fn pace_first_checkpoint(layout: &Layout) -> Result<(), CheckpointError> {
+    const IS_DUE: &str = "SELECT lpad(upper(to_hex(timeline_id)), 8, '0') <> \
+        left(pg_walfile_name(pg_current_wal_lsn()), 8) FROM pg_control_checkpoint()";
+    const IS_IDLE: &str =
+        "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'CheckpointerMain')";
+    let session = open_without_timeout(layout).await?;
+    let is_due = async || session.value::<bool>("look for the first checkpoint", IS_DUE, &[]).await;
+    let wait = async {
+        let began = Instant::now();
+        while is_due().await? && !session.value::<bool>("look at the checkpointer", IS_IDLE, &[]).await? {
+            tokio::time::sleep(poll_interval(began.elapsed(), POLL_INTERVAL)).await;
+        }
+        Ok(())
+    };
+    pace_during(layout, &session, wait).await?;
+    if is_due().await? {
+        // PostgreSQL does not repeat a checkpoint that has failed.
+        paced_checkpoint(layout, Sample::unknown).await?;
+    }
+    Ok(())
+}
+
+/// Paces the checkpoints for which other sessions wait, as backups and clones do at their start. Never returns.
+pub async fn pace_awaited_checkpoints(layout: &Layout) -> Infallible {
+    let began = Instant::now();
+    loop {
+        let Err(error) = pace_awaited(layout, began).await;
+        if let CheckpointError::Pace(_) = error {
+            tracing::warn!(%error, "a backup or a clone needs a checkpoint, which runs at full speed");
+            checkpoint(layout, Sample::unknown).await.ok();
+        }
+        tokio::time::sleep(MAX_SLICE_PAUSE).await;
+    }
+}
+
+async fn pace_awaited(layout: &Layout, began: Instant) -> Result<Infallible, CheckpointError> {
+    const IS_AWAITED: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
+        WHERE wait_event IN ('CheckpointStart', 'CheckpointDone'))";
+    let session = Session::open(layout, CONNECT_TIMEOUT).await?;
+    let wait_until = async |is_awaited: bool| {
+        while session.value::<bool>("look for waiting backups", IS_AWAITED, &[]).await? != is_awaited {
+            tokio::time::sleep(poll_interval(began.elapsed(), POLL_INTERVAL)).await;
+        }
+        Ok::<_, SqlError>(())
+    };
+    loop {
+        wait_until(true).await?;
+        pace_during(layout, &session, wait_until(false)).await?;
+    }
+}
+
+/// Lets the checkpointer write in slices until `work` ends.
+async fn pace_during(
+    layout: &Layout,
+    session: &Session,
+    work: impl Future<Output = Result<(), SqlError>>,
+) -> Result<(), CheckpointError> {
+    /// Two pacers at once would double the length of the disk's queue.
+    static TURN: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
+    let checkpointer = Checkpointer::find(session).await?;
+    let probe = layout.state_directory().join("flush-probe");
+    let pacing = async {
+        let _turn = TURN.lock().await;
         // A thread of its own, because it sleeps for microseconds and a flush may hang. It ends when `failure`
         // is dropped.
         let (report, failure) = oneshot::channel();
@@ -74,20 +147,20 @@ pub async fn paced_checkpoint(
                 let _ = report.send(error);
             }
         };
-        thread::Builder::new().name("checkpoint-pace".into()).spawn(pace).map_err(CheckpointError::Pace)?;
-        tokio::select! {
-            done = session.batch("write a paced checkpoint", SPREAD_CHECKPOINT) => Ok(done?),
-            failure = failure => Err(CheckpointError::Pace(failure.unwrap_or_else(io::Error::other))),
+        match thread::Builder::new().name("checkpoint-pace".into()).spawn(pace) {
+            Ok(_) => failure.await.unwrap_or_else(io::Error::other),
+            Err(error) => error,
         }
     };
-    run_unless_stalled(work, sample).await??;
-    tracing::info!("the paced checkpoint is done");
-    Ok(())
+    tokio::select! {
+        done = work => Ok(done?),
+        failure = pacing => Err(CheckpointError::Pace(failure)),
+    }
 }
 
 /// What [`write_in_slices`] acts on.
 trait PacedDisk {
-    /// A counter of what the checkpointer has written.
+    /// A counter of the pages that the checkpointer has written.
     fn written(&mut self) -> io::Result<u64>;
     /// A counter of how often the checkpointer has gone to sleep.
     fn sleeps(&mut self) -> io::Result<u64>;
@@ -107,13 +180,27 @@ fn write_in_slices(disk: &mut impl PacedDisk, is_over: impl Fn() -> bool) -> io:
             disk.pause(IDLE_PAUSE);
             continue;
         }
-        for _ in 0..SLICE_PAGES {
-            disk.allow_page()?;
-            disk.pause(PAGE_PAUSE);
-        }
+        allow_slice(disk, written)?;
         let took = disk.flush()?;
         disk.pause(took.min(MAX_SLICE_PAUSE));
         sleeps = disk.sleeps()?;
+    }
+    Ok(())
+}
+
+/// On a busy processor, many signals arrive before the checkpointer runs, and count as one. So this goes on until
+/// the slice is full, or until the checkpointer writes no more.
+fn allow_slice(disk: &mut impl PacedDisk, start: u64) -> io::Result<()> {
+    let mut done = 0;
+    while done < SLICE_PAGES {
+        for _ in done..SLICE_PAGES {
+            disk.allow_page()?;
+            disk.pause(PAGE_PAUSE);
+        }
+        let before = std::mem::replace(&mut done, disk.written()?.saturating_sub(start));
+        if done == before {
+            break;
+        }
     }
     Ok(())
 }
@@ -159,7 +246,7 @@ impl ServerDisk {
 
 impl PacedDisk for ServerDisk {
     fn written(&mut self) -> io::Result<u64> {
-        self.checkpointer.read_counter("io", "wchar:")
+        Ok(self.checkpointer.read_counter("io", "wchar:")? / PAGE_BYTES)
     }
 
     fn sleeps(&mut self) -> io::Result<u64> {
@@ -200,6 +287,8 @@ mod tests {
         idle: Duration,
         /// Pages that need no write, after each of which the checkpointer sleeps all the same.
         dropped: u32,
+        /// How many signals are lost for each one that arrives.
+        lost: u32,
     }
 
     impl PacedDisk for SlowDisk {
@@ -214,7 +303,7 @@ mod tests {
         }
 
         fn allow_page(&mut self) -> io::Result<()> {
-            let page = u32::from(self.written < self.dirty);
+            let page = u32::from(self.written < self.dirty && self.signals.is_multiple_of(self.lost + 1));
             (self.signals, self.written, self.queued) =
                 (self.signals + 1, self.written + page, self.queued + page);
             self.longest_queue = self.longest_queue.max(self.queued);
@@ -243,6 +332,13 @@ mod tests {
         let disk = after_100_turns(10_000, 0);
         assert_eq!((disk.written, disk.longest_queue), (10_000, 512));
         assert_eq!(disk.idle, Duration::from_secs(10));
+    }
+
+    #[test]
+    fn lost_signals_do_not_shrink_a_slice() {
+        let mut disk = SlowDisk { dirty: 10_000, lost: 9, counter_reads: 2, ..SlowDisk::default() };
+        allow_slice(&mut disk, 1).unwrap();
+        assert!((500..=512).contains(&disk.written), "{}", disk.written);
     }
 
     #[test]

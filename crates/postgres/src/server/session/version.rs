@@ -10,14 +10,15 @@ use crate::files::layout::Layout;
 /// The last answer, with the path and the time of its socket. Each postmaster creates a new socket.
 static LAST: Mutex<Option<((PathBuf, SystemTime), Major)>> = Mutex::new(None);
 
-/// Remembers its answer, so that a volume which begins to hang does not block the thread that opens a session.
-pub(crate) fn running_major(layout: &Layout) -> Option<Major> {
+/// Remembers its answer, so that a volume which begins to hang does not delay a login.
+pub(crate) async fn running_major(layout: &Layout) -> Option<Major> {
     let last = || LAST.lock().unwrap_or_else(PoisonError::into_inner);
     let socket = (layout.socket(), layout.socket().metadata().ok()?.modified().ok()?);
     if let Some((_, major)) = last().as_ref().filter(|(known, _)| *known == socket) {
         return Some(*major);
     }
-    let major = version_of(&layout.data()).ok()??;
+    let data = layout.data();
+    let major = crate::files::off_thread::run(move || version_of(&data)).await.ok()??;
     *last() = Some((socket, major));
     Some(major)
 }

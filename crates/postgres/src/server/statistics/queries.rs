@@ -26,7 +26,7 @@ const fn counters(prefix: &'static str, sql: &'static str) -> Query {
     Query { prefix, counts: true, sql }
 }
 
-pub(super) const COMMON: [Query; 9] = [
+pub(super) const COMMON: [Query; 8] = [
     // The time since the last replayed commit is a lag only while there is something left to replay.
     gauges(
         "pg",
@@ -89,13 +89,15 @@ pub(super) const COMMON: [Query; 9] = [
                  - restart_lsn)::float8 AS pg_wal_lsn_diff
            FROM pg_replication_slots ORDER BY restart_lsn LIMIT 200",
     ),
-    gauges(
-        "pg_wal",
-        "SELECT count(*)::float8 AS segments, sum(size)::float8 AS size_bytes
-           FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'",
-    ),
     counters("pg_stat_archiver", "SELECT archived_count::float8, failed_count::float8 FROM pg_stat_archiver"),
 ];
+
+/// This comes last, so that its timeout with very many files hides no other metric.
+pub(super) const WAL_FILES: Query = gauges(
+    "pg_wal",
+    "SELECT count(*)::float8 AS segments, sum(size)::float8 AS size_bytes
+       FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$'",
+);
 
 /// Up to PostgreSQL 16.
 pub(super) const BGWRITER: Query = counters(

@@ -134,7 +134,7 @@ impl UserQuery {
         let socket = UnixStream::connect(layout.socket()).await.map_err(UserQueryError::Unreachable)?;
         let (reader, writer) = socket.into_split();
         let mut reader = reader.take(*bytes_left);
-        let options = SessionSettings::for_users_sql(running_major(layout)).with_all(OPTIONS).options();
+        let options = SessionSettings::for_users_sql(running_major(layout).await).with_all(OPTIONS).options();
         let mut config = Config::new();
         config.user(MONITOR_ROLE).dbname(database).application_name(MONITOR_ROLE).options(options);
         let answer = async {

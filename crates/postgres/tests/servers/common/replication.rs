@@ -58,7 +58,16 @@ impl PgMember {
         patience: Duration,
         progress: impl FnMut(CopyProgress),
     ) -> Result<(), CloneError> {
-        fetch_clone(&self.lab.binaries, &self.layout, upstream, self.incarnation, patience, progress).await?;
+        fetch_clone(
+            &self.lab.binaries,
+            &self.layout,
+            upstream,
+            self.incarnation,
+            postgres::command::basebackup::SourceCheckpoint::Fast,
+            patience,
+            progress,
+        )
+        .await?;
         install_clone(&self.layout).await
     }
 

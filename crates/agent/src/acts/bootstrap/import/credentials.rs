@@ -1,4 +1,5 @@
 //! Hands the source's credentials to PostgreSQL's programs, in files on the pod's in-memory volume (B9).
+#![allow(clippy::disallowed_methods, reason = "the files are in memory")]
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

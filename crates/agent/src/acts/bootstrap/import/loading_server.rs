@@ -6,7 +6,7 @@ use anyhow::ensure;
 use ha::{Names, StopMode};
 use postgres::Major;
 use postgres::files::binaries::Binaries;
-use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::settings::{GateState, WalRetention};
 
 use crate::acts::context::Context;
@@ -90,13 +90,12 @@ fn sort_memory(limit: i64, shared: i64, jobs: u16) -> i64 {
 pub(super) async fn stop_and_flush(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
     let flush = || {
         context.act_progress.note("flushing the imported data", 0, None);
-        let data = context.server.layout.data();
-        tokio::task::spawn_blocking(move || durable::sync_file_system(&data))
+        off_thread::sync_file_system(context.server.layout.data())
     };
     // Behind gigabytes of unwritten pages, the stop could seem to stall and be ended by a kill.
-    flush().await??;
+    flush().await?;
     stop_cleanly(context, binaries).await?;
-    Ok(flush().await??)
+    Ok(flush().await?)
 }
 
 pub(super) async fn stop_cleanly(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {

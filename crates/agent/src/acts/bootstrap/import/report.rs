@@ -9,7 +9,7 @@ use api::{ImportPhase, ImportStatus, ImportSummary, PostgresClusterStatus, Short
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubernetes::FieldManager;
 use postgres::Layout;
-use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::import::survey::Obstacles;
 use postgres::import::{
     ImportAmounts, ImportError, ImportFailure, ImportProgress, ImportReport, ImportStep, SourceChanges,
@@ -125,6 +125,6 @@ pub(crate) async fn publish_kept(context: &Context) -> anyhow::Result<()> {
     let written =
         apply_status(&context.calls, FieldManager::IMPORT_STATUS, (namespace, name, uid), &status).await;
     written.context("the report of the import could not be written to the status")?;
-    durable::run_in_order(move || durable::remove(&file)).await??;
+    off_thread::remove(file).await?;
     Ok(())
 }

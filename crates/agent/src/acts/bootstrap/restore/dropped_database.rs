@@ -4,7 +4,7 @@
 use anyhow::{Context as _, ensure};
 use ha::{Lsn, Timeline};
 use postgres::files::binaries::Binaries;
-use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::verification::dropped_database::{InvalidDatabase, WalSearch, list_invalid};
 
 use super::plan::RestorePlan;
@@ -34,7 +34,7 @@ pub(super) async fn find_position(
     let search = WalSearch { binaries, directory, timeline: Timeline(plan.timeline), segment: end.size };
     let found = search_backwards(&search, source, invalid, plan.backup.lsn.stop.parse()?, end).await;
     let directory = search.directory;
-    tokio::task::spawn_blocking(move || durable::remove_tree(&directory)).await??;
+    off_thread::remove_tree(directory).await?;
     let Some(Mark { database, lsn, precedes_commit }) = found? else { return Ok(None) };
     // A user who asks for a position, or for everything, has chosen those commits.
     if precedes_commit && (plan.target.lsn.is_some() || !plan.has_target()) {
@@ -93,7 +93,7 @@ async fn search_backwards(
             return Ok(Some(Mark { database, lsn, precedes_commit }));
         }
         let searched = path(Lsn(start.0 + size.bytes()));
-        tokio::task::spawn_blocking(move || durable::remove(&searched)).await??;
+        off_thread::remove(searched).await?;
     }
     Ok(None)
 }

@@ -89,7 +89,7 @@ pub(super) async fn recover(
     };
 
     let control = context.server.read_control_file(binaries).await?;
-    let own = History::load(&context.server.layout.wal(), control.reached())?;
+    let own = History::read(context.server.layout.wal(), control.reached()).await?;
     let own = own.context("the restored database has no history file")?;
     let fork = own.ancestors.last().context("the restored database is on no timeline of its own")?;
     let history = own.up_to(fork.timeline);

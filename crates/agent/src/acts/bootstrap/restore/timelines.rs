@@ -12,7 +12,7 @@ use backup::Info;
 use ha::{Lsn, Position, Timeline};
 use postgres::Layout;
 use postgres::files::binaries::Binaries;
-use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::verification::dropped_database::WalSearch;
 use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::{self, History};
@@ -100,7 +100,7 @@ pub(super) async fn find_abandoned(
         found.push(timeline.into());
     }
     let directory = search.directory;
-    tokio::task::spawn_blocking(move || durable::remove_tree(&directory)).await??;
+    off_thread::remove_tree(directory).await?;
     Ok(found)
 }
 

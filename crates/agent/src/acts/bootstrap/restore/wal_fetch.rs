@@ -52,6 +52,7 @@ pub(super) struct UnreadableFile {
 }
 
 impl<'a> WalFetcher<'a> {
+    #[allow(clippy::disallowed_methods, reason = "the socket is in memory")]
     pub(super) fn listen(
         context: &'a Context,
         source: &'a Source<'a>,

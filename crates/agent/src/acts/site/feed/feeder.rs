@@ -139,7 +139,7 @@ impl Feeder<'_> {
         let _lock = run_in_order(moving).await??;
         self.cursor.send_modify(|it| it.end = end);
         self.publish_cursor();
-        Ok(replay::wake(&context.server.layout, &context.config.cluster)?)
+        Ok(replay::wake(&context.server.layout, &context.config.cluster).await?)
     }
 
     /// PostgreSQL waits for ever for the rest of a record that a timeline switch has cut off.

@@ -9,6 +9,7 @@ use backup::PgBackRest;
 use ha::Lsn;
 use postgres::command::controldata;
 use postgres::files::durable;
+use postgres::files::off_thread;
 use postgres::wal::{SegmentSize, fed_files};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
@@ -83,7 +84,7 @@ impl Download<'_> {
         );
         self.copy_wal(control.segment).await?;
         let into = self.into.clone();
-        Ok(spawn_blocking(move || durable::sync_file_system(&into)).await??)
+        Ok(off_thread::sync_file_system(into).await?)
     }
 
     async fn copy_files(&self) -> anyhow::Result<()> {
@@ -161,6 +162,7 @@ impl Download<'_> {
 }
 
 /// Returns whether pgBackRest can restore over the files in `directory`.
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 fn prepare_reuse(directory: &Path) -> anyhow::Result<bool> {
     let is_usable =
         directory.join("PG_VERSION").try_exists()? || directory.join("backup.manifest").try_exists()?;
@@ -171,6 +173,7 @@ fn prepare_reuse(directory: &Path) -> anyhow::Result<bool> {
     Ok(is_usable)
 }
 
+#[allow(clippy::disallowed_methods, reason = "on another thread")]
 pub(super) async fn free_bytes(path: &Path) -> anyhow::Result<u64> {
     let path = path.to_owned();
     let volume = spawn_blocking(move || rustix::fs::statvfs(&path)).await??;

@@ -14,8 +14,7 @@ use ha::StopMode;
 use ha::site::{CatchUpStep, Staging, StartNotice};
 use postgres::Layout;
 use postgres::command::basebackup::remove_replaced;
-use postgres::files::durable::{self, run_in_order};
-use tokio::task::spawn_blocking;
+use postgres::files::off_thread;
 use tokio::time::sleep;
 
 use super::choice::{ChosenBackup, CopyEnd};
@@ -176,7 +175,7 @@ pub(crate) async fn install(context: &Context) -> anyhow::Result<()> {
     stop_postgres(context, StopMode::Immediate).await?;
     let file = marker(&context.server.layout);
     let notice = serde_json::to_vec(&source)?;
-    run_in_order(move || durable::write(&file, &notice, 0o600)).await??;
+    off_thread::write(file, notice).await?;
     context.promise.update(|promise| promise.rewinding = true).await?;
     complete_exchange(context, *source).await
 }
@@ -196,7 +195,7 @@ pub(super) async fn complete_exchange(context: &Context, source: StartNotice) ->
     if tokio::fs::try_exists(&staged).await? {
         remove_replaced(layout).await?;
         let data = layout.data();
-        run_in_order(move || durable::rename(&staged, &data)).await??;
+        off_thread::rename(staged, data).await?;
     }
     adopt_copy(context, source).await?;
     tracing::info!("replaced the data by the backup that was restored beside it");
@@ -209,12 +208,12 @@ pub(super) async fn discard(context: &Context) -> anyhow::Result<()> {
     publish(context, &StagedCopy::Incomplete);
     remove_marker(&context.server.layout).await?;
     let staged = context.server.layout.staged_data();
-    spawn_blocking(move || durable::remove_tree(&staged)).await??;
+    off_thread::remove_tree(staged).await?;
     Ok(())
 }
 
 async fn remove_marker(layout: &Layout) -> anyhow::Result<()> {
     let file = marker(layout);
-    run_in_order(move || durable::remove(&file)).await??;
+    off_thread::remove(file).await?;
     Ok(())
 }
