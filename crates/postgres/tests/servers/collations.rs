@@ -2,7 +2,7 @@
 
 use postgres::catalog::collations::CollationSurvey;
 use postgres::catalog::modules::find_unloadable;
-use postgres::verification::amcheck::Amcheck;
+use postgres::verification::amcheck::check_database;
 
 use crate::common::{PgMember, TestQueries, each_major};
 
@@ -58,7 +58,10 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
     .await;
     let found = survey().await;
     assert_eq!(named(&found), ["composite", "named", "ranged"]);
-    let check = async |skipped: &[u32]| Amcheck::open(&one.layout, "shop").await.unwrap().run(skipped).await;
+    let check = async |skipped: &[u32]| {
+        check_database(&one.layout, b"shop", skipped, || 2, |_| postgres::command::stall::Sample::unknown)
+            .await
+    };
     check(&found.suspect_indexes("shop")).await.unwrap();
     check(&found.suspect_indexes("postgres")).await.unwrap_err();
 

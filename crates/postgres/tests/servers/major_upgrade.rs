@@ -8,7 +8,7 @@ use std::{fs, io};
 use ha::{Lsn, Position, Timeline};
 use postgres::settings::HbaLine;
 use postgres::upgrade::{self, CodeTrust, Converter, DataObstacle, Invocation, NewPrograms, UpgradeError};
-use postgres::verification::amcheck::Amcheck;
+use postgres::verification::amcheck::check_database;
 use postgres::{Major, server::quoting::quote_identifier, settings::WalLevel};
 
 use crate::common::{PgLab, PgMember, ShutdownMode, TestQueries, each_major, wait_until};
@@ -109,7 +109,15 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     assert!(finished.unanalysed.is_empty(), "{finished:?}");
     assert!(upgrade::indexes_to_rebuild(&two.layout).await.unwrap().is_empty());
     assert!(session.get::<bool>("SELECT EXISTS (SELECT FROM pg_stats WHERE tablename = 'touched')").await);
-    Amcheck::open(&two.layout, DATABASE).await.unwrap().run(&[]).await.unwrap();
+    check_database(
+        &two.layout,
+        DATABASE.as_bytes(),
+        &[],
+        || 2,
+        |_| postgres::command::stall::Sample::unknown,
+    )
+    .await
+    .unwrap();
 
     assert!(upgrade::revert(&one.layout).await.unwrap());
     upgrade::discard(&one.layout).await.unwrap();

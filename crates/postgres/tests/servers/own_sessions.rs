@@ -9,7 +9,7 @@ use postgres::catalog::modules::find_unloadable;
 use postgres::catalog::roles::ensure_monitor_role;
 use postgres::replication::standby_names::apply_standby_names;
 use postgres::server::statistics::user_query::{Target, UserQuery};
-use postgres::verification::amcheck::{Amcheck, list_databases};
+use postgres::verification::amcheck::{check_database, list_databases};
 use tokio_postgres::error::SqlState;
 
 use crate::common::{INSERT, PgMember, TIMEOUT, TestQueries, any_of, connect, each_major};
@@ -98,7 +98,15 @@ each_major!(odd_databases_are_surveyed_and_verified, async |lab| {
     assert!(indexes.contains(r#"bytes.public."caf\xe9_pkey""#), "{indexes:?}");
     assert!(find_unloadable(&one.layout).await.unwrap().is_empty());
     for database in list_databases(&one.session().await).await.unwrap() {
-        Amcheck::open(&one.layout, &database).await.unwrap().run(&[]).await.unwrap();
+        check_database(
+            &one.layout,
+            database.as_ref(),
+            &[],
+            || 2,
+            |_| postgres::command::stall::Sample::unknown,
+        )
+        .await
+        .unwrap();
     }
     let is_enabled = "SELECT evtenabled = 'A' FROM pg_event_trigger";
     assert!(one.session_in("bytes").await.get::<bool>(is_enabled).await);

@@ -11,7 +11,7 @@ use agent_tests::next_image::{NextImage, RunningNext};
 use anyhow::{Context as _, Result, bail, ensure};
 use api::major_upgrade::{ObstacleCode, UpgradeReport};
 use ha::Record;
-use postgres::verification::amcheck::Amcheck;
+use postgres::verification::amcheck::check_database;
 use postgres::{Binaries, Session};
 use serde_json::{Value, json};
 
@@ -233,7 +233,8 @@ impl UpgradingCluster {
         self.until(&format!("{} leads", member.name), leads).await?;
         self.verify_members(self.image.major).await?;
         self.execute("INSERT INTO public.unlogged DEFAULT VALUES").await?;
-        Ok(Amcheck::open(&member.layout, "app").await?.run(&[]).await?)
+        Ok(check_database(&member.layout, b"app", &[], || 2, |_| postgres::command::stall::Sample::unknown)
+            .await?)
     }
 
     async fn wait_until_tidy(&self) -> Result<()> {

@@ -9,7 +9,8 @@ use anyhow::{Context as _, bail};
 use postgres::command::process_work::ProcessWork;
 use postgres::verification::checks::CheckSession;
 
-use super::init_sql::wait_until_outdated;
+use super::init_sql::wait_until_unwanted;
+use super::restore::is_same_restore;
 use crate::acts::bootstrap::init_attempt::InitAttempt;
 use crate::acts::context::Context;
 
@@ -17,15 +18,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 const MAX_QUOTED_CHARS: usize = 200;
 
-/// Runs the checks in order. Aborts if another member has initialised the cluster or the spec has changed.
+/// Runs the checks in order. Aborts if another member has initialised the cluster or the spec asks for
+/// other data or checks.
 pub(super) async fn run_checks(context: &Context, attempt: &InitAttempt) -> anyhow::Result<()> {
     let checks = attempt.settings.restore.as_ref().map(|restore| &restore.checks[..]).unwrap_or_default();
     if checks.is_empty() {
         return Ok(());
     }
+    let before = &attempt.settings;
+    let is_wanted = |now: &api::MemberSettings| is_same_restore(before, now) && before.init == now.init;
     tokio::select! {
         done = run_all(context, attempt, checks) => done,
-        why = wait_until_outdated(context, attempt) => bail!(why),
+        why = wait_until_unwanted(context, is_wanted) => bail!(why),
     }
 }
 

@@ -87,11 +87,6 @@ async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::
     Ok(())
 }
 
-/// Resolves when this attempt is no longer needed, so that the caller can abort a long script.
-pub(super) async fn wait_until_outdated(context: &Context, attempt: &InitAttempt) -> &'static str {
-    wait_until_unwanted(context, |settings| attempt.is_for(settings)).await
-}
-
 /// Resolves when another member has initialised the cluster, or when `is_wanted` is false for new settings.
 pub(super) async fn wait_until_unwanted(
     context: &Context,

@@ -33,16 +33,19 @@ pub(crate) async fn initialise(context: &Context) -> anyhow::Result<()> {
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let promise = context.promise.get();
     ensure!(promise.bootstrap != Bootstrap::Member, "this volume belongs to a recorded cluster");
-    if off_thread::exists(context.server.layout.data()).await {
-        ensure!(
-            promise.bootstrap == Bootstrap::Unrecorded && promise.system_identifier.is_none(),
-            "the volume holds data of unknown origin",
-        );
-        // An interrupted attempt left this directory. It never served a client.
-        remove_unrecorded_data(&context.server.layout).await?;
+    let layout = &context.server.layout;
+    ensure!(
+        !off_thread::exists(layout.data()).await
+            || (promise.bootstrap == Bootstrap::Unrecorded && promise.system_identifier.is_none()),
+        "the volume holds data of unknown origin",
+    );
+    let settings = context.settings()?;
+    if !restore::resumes(layout, &settings).await? {
+        // An interrupted attempt may have left a directory. It never served a client.
+        remove_unrecorded_data(layout).await?;
     }
     ensure_secrets(context)?;
-    let (settings, binaries) = (context.settings()?, context.server.binaries()?);
+    let binaries = context.server.binaries()?;
     // A restore skips the init SQL, because that SQL has already run in the original cluster.
     let files: &[SqlFile] = match settings.origin() {
         Origin::Empty => &settings.init.sql,

@@ -6,12 +6,14 @@
 mod dropped_database;
 mod end;
 mod fit;
+mod kept_work;
 mod original;
 mod plan;
 mod recovery;
 mod room;
 mod selection;
 mod timelines;
+mod verification;
 mod wal_fetch;
 
 use std::time::Duration;
@@ -38,6 +40,8 @@ use crate::backups::reading::lineage::end_of;
 use crate::backups::reading::source::{self, Retries, Source};
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
+use kept_work::Replayed;
+pub(super) use kept_work::resumes;
 use original::{OriginalPosition, OriginalReport};
 use plan::RestorePlan;
 use recovery::ReplayEnd;
@@ -64,6 +68,8 @@ pub(super) async fn restore(
         context.server.postmaster.kill_all().await?;
         context.server.facts.reset();
     }
+    // After an error the user may be waiting for newer WAL, so only a restart resumes at the verification.
+    kept_work::note_file(&context.server.layout).delete().await?;
     restored
 }
 
@@ -81,11 +87,16 @@ pub(super) async fn finds_backup(
 }
 
 pub(super) fn is_same_restore(before: &MemberSettings, now: &MemberSettings) -> bool {
-    let repository = |settings| {
-        let found = source::repository(settings).ok();
-        found.map(|it| api::Repository { retention: None, ..it.clone() })
-    };
-    (&before.restore, before.version, repository(before)) == (&now.restore, now.version, repository(now))
+    choice_of_data(before) == choice_of_data(now)
+}
+
+/// The settings without those that a running restore can adopt.
+fn choice_of_data(settings: &MemberSettings) -> serde_json::Value {
+    let repository =
+        source::repository(settings).ok().map(|it| api::Repository { retention: None, ..it.clone() });
+    let restore =
+        settings.restore.clone().map(|it| Restore { skip_verification: false, processes: None, ..it });
+    serde_json::json!({"restore": restore, "version": settings.version, "repository": repository})
 }
 
 async fn restore_and_verify(
@@ -94,6 +105,35 @@ async fn restore_and_verify(
     restore: &Restore,
     binaries: &Binaries,
 ) -> anyhow::Result<Option<Restored>> {
+    let note = kept_work::note_file(&context.server.layout);
+    let replayed = if let Some(replayed) = note.read().await? {
+        tracing::info!("the restore goes on with its verification");
+        Box::pin(recovery::start_again(context, binaries)).await?;
+        replayed
+    } else {
+        let Some(replayed) = Box::pin(copy_and_replay(context, wanted, restore, binaries)).await? else {
+            return Ok(None);
+        };
+        note.write(replayed.clone()).await?;
+        replayed
+    };
+    let Replayed { mut restored, from, .. } = replayed;
+    Box::pin(verification::verify_and_stop(context, binaries)).await?;
+    directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
+    tracing::info!(lsn = ?restored.lsn, end = ?restored.end, "restored");
+    if !context.settings()?.report_backup_doubts {
+        restored = end::for_older_operator(restored);
+    }
+    Ok(Some(restored))
+}
+
+/// Leaves PostgreSQL running.
+async fn copy_and_replay(
+    context: &Context,
+    wanted: &MemberSettings,
+    restore: &Restore,
+    binaries: &Binaries,
+) -> anyhow::Result<Option<Replayed>> {
     wait_for_lower_ordinals(context).await?;
     context.act_progress.note("reading the repository", 0, None);
     let selected = Box::pin(selection::select(context, wanted, restore)).await.context(CORRECT_SOURCE)?;
@@ -107,8 +147,7 @@ async fn restore_and_verify(
     let original = original::await_report(context, restore, &source.repository).await?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
 
-    let (plan, mut end) =
-        replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
+    let (plan, end) = replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
     // The verification can take hours, and WAL that is archived meanwhile must not count as restored.
     let last_segment = source.await_info().await.0.last_segment().map(str::to_owned);
@@ -135,7 +174,6 @@ async fn restore_and_verify(
         let (plan, earlier) = replay(context, binaries, &source, info.clone(), &again, None).await?;
         // No commit lies between the two ends, so only the position differs.
         restored.lsn = end::judge(&plan, &info, &earlier, &OriginalReport::Nothing)?.lsn;
-        end = earlier;
     }
     let unusable =
         list_invalid(&*context.server.session().await?).await?.into_iter().map(|database| database.name);
@@ -144,7 +182,6 @@ async fn restore_and_verify(
     let collations = CollationSurvey::read(&context.server.layout).await?;
     restored.collation_change = collations.change_from_catalog().map(|change| change.to_string());
     restored.missing_modules = Box::pin(fit::find_missing_modules(&context.server.layout, restore)).await?;
-    recovery::verify_and_stop(context, binaries, &collations, !restore.skip_verification).await?;
     let from = RestoredFrom {
         cluster_uid: selected.uid.clone(),
         last_segment,
@@ -152,12 +189,9 @@ async fn restore_and_verify(
         former_major: None,
         took_over: false,
     };
-    directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
-    tracing::info!(lsn = %end.lsn, end = ?restored.end, "restored");
-    if !context.settings()?.report_backup_doubts {
-        restored = end::for_older_operator(restored);
-    }
-    Ok(Some(Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored }))
+    let restored =
+        Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored };
+    Ok(Some(Replayed { choice: choice_of_data(wanted), restored, from }))
 }
 
 /// Opens the directory, and those from before takeovers if it has no backup for this restore.
@@ -188,8 +222,7 @@ async fn replay(
 ) -> anyhow::Result<(RestorePlan, ReplayEnd)> {
     let fresh = context.server.layout.unfinished_data();
     let data = context.server.layout.data();
-    let earlier = data.clone();
-    off_thread::remove_tree(earlier).await?;
+    kept_work::reuse_files(&context.server.layout).await?;
     let plan = Box::pin(copy_backup(context, source, info, restore)).await.context(CORRECT_SOURCE)?;
     off_thread::rename(fresh, data).await?;
     let end = Box::pin(recovery::recover(context, binaries, source, &plan, original)).await;
@@ -228,8 +261,10 @@ async fn copy_backup(
     };
     let mut retries = Retries::default();
     loop {
+        let processes = verification::chosen_processes(context);
         let copied = tokio::select! {
-            copied = copy.run(directory, timeline, restore.processes) => copied,
+            copied = copy.run(directory, timeline, processes) => copied,
+            () = verification::wait_for_spec(context, |now| now.processes != processes) => continue,
             never = source.explain_stalls() => match never {},
         };
         let Err(error) = copied else { return Ok(plan) };

@@ -30,7 +30,7 @@ pub(crate) struct BackupCopy<'a> {
 }
 
 impl<'a> BackupCopy<'a> {
-    /// Empties the directory.
+    /// Keeps those files of an earlier copy in `directory` that equal the backup's.
     pub(crate) async fn begin(
         directory: PathBuf,
         backup: &'a BackupInfo,
@@ -38,18 +38,16 @@ impl<'a> BackupCopy<'a> {
         progress: &'a ActProgress,
     ) -> anyhow::Result<Self> {
         progress.note(what, 0, Some(backup.info.size));
-        off_thread::remove_tree(directory.clone()).await?;
-        tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await?;
-        Self::over(directory, backup, what, progress).await
-    }
-
-    /// Keeps those files of a data directory that equal the backup's.
-    pub(crate) async fn over(
-        directory: PathBuf,
-        backup: &'a BackupInfo,
-        what: &'static str,
-        progress: &'a ActProgress,
-    ) -> anyhow::Result<Self> {
+        // pgBackRest recognises a data directory by one of these files.
+        let is_usable = off_thread::exists(directory.join("PG_VERSION")).await
+            || off_thread::exists(directory.join("backup.manifest")).await;
+        if is_usable {
+            off_thread::remove(directory.join("postmaster.pid")).await?;
+            off_thread::remove_tree(directory.join("pg_wal")).await?;
+        } else {
+            off_thread::remove_tree(directory.clone()).await?;
+            tokio::fs::DirBuilder::new().mode(0o700).create(&directory).await?;
+        }
         let copied = AtomicU64::new(measure(directory.clone()).await?);
         Ok(Self { directory, backup, what, progress, copied })
     }
@@ -61,9 +59,7 @@ impl<'a> BackupCopy<'a> {
         timeline: u32,
         processes: Option<u16>,
     ) -> anyhow::Result<()> {
-        let processors = std::thread::available_parallelism().map_or(1, usize::from);
-        let processes =
-            processes.map_or_else(|| default_processes(processors, read_memory_limit()), usize::from);
+        let processes = restore_processes(processes);
         let copied = || self.copied.load(Ordering::Relaxed);
         let patience = STALL_TIMEOUT + Duration::from_secs(copied() / MIN_COMPARE_RATE);
         let copying = repository.restore(&self.backup.label, timeline, &self.directory, processes);
@@ -89,6 +85,12 @@ impl<'a> BackupCopy<'a> {
                 .await;
         }
     }
+}
+
+/// The user's choice, or what suits the container.
+pub(crate) fn restore_processes(chosen: Option<u16>) -> usize {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    chosen.map_or_else(|| default_processes(processors, read_memory_limit()), usize::from)
 }
 
 /// PostgreSQL does not run yet, so the copy may use the whole container.

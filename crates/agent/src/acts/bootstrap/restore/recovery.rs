@@ -1,19 +1,17 @@
-//! Replays archived WAL on a restored backup up to the recovery target, and verifies the result.
+//! Replays archived WAL on a restored backup up to the recovery target.
 
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use ha::{Lsn, Names, StopMode};
+use ha::{Lsn, Names};
 use jiff::Timestamp;
 use postgres::Session;
-use postgres::catalog::collations::CollationSurvey;
-use postgres::command::checksums;
+use postgres::command::controldata::ControlData;
 use postgres::command::process_work::ProcessWork;
 use postgres::command::stall::{Sample, run_unless_stalled};
 use postgres::failover::promote::in_recovery;
 use postgres::files::binaries::Binaries;
 use postgres::settings::GateState;
-use postgres::verification::amcheck::{self, Amcheck};
 use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::History;
 
@@ -22,7 +20,7 @@ use super::plan::RestorePlan;
 use super::wal_fetch::{UnreadableFile, WalFetcher};
 use crate::acts::bootstrap::init_attempt::Interrupted;
 use crate::acts::context::Context;
-use crate::acts::{start, stop};
+use crate::acts::start;
 use crate::backups::reading::source::Source;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -32,8 +30,6 @@ const TARGET_NOT_FOUND: &str = "recovery ended before configured recovery target
 /// A `restore_command` that finds nothing. If a replay ends without finding the target, `recover` may replay
 /// again with this command and without a target. The second replay uses only the WAL fetched so far.
 const NO_ARCHIVE: &str = "exit 1";
-
-const VERIFICATION_FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
 
 #[derive(Debug)]
 pub(super) struct ReplayEnd {
@@ -59,9 +55,7 @@ pub(super) async fn recover(
     original: Option<&OriginalPosition>,
 ) -> anyhow::Result<ReplayEnd> {
     let control = context.server.read_control_file(binaries).await?;
-    context.server.facts.reset();
-    context.server.facts.update(|facts| facts.names = Names::Alone);
-    start::write_configuration(context, Some(&control), &Names::Alone, GateState::Closed).await?;
+    configure(context, &control).await?;
 
     let fetcher = WalFetcher::listen(context, source, plan, original, control.segment)?;
     let (archive, mut target) = (fetcher.restore_command()?, plan.parameters());
@@ -70,7 +64,7 @@ pub(super) async fn recover(
         target.push("recovery_prefetch=off".to_owned());
     }
     let replayed = tokio::select! {
-        replayed = replay(context, binaries, &archive, &target, &fetcher) => replayed,
+        replayed = replay(context, binaries, &archive, &target, || fetcher.is_fetching()) => replayed,
         Err(error) = fetcher.serve() => return Err(error.context("cannot serve restore_command")),
     };
     let (is_target_found, unreadable) = (replayed.is_ok(), fetcher.unreadable());
@@ -78,7 +72,7 @@ pub(super) async fn recover(
         (Ok(last_commit), _) => last_commit,
         (Err(_), _) if plan.may_end_with_the_archive() && is_target_missing(context) => {
             let timeline = format!("recovery_target_timeline={}", plan.timeline);
-            replay(context, binaries, NO_ARCHIVE, &[timeline], &fetcher).await?
+            replay(context, binaries, NO_ARCHIVE, &[timeline], || fetcher.is_fetching()).await?
         }
         (Err(_), Some(file)) => bail!("the archived file {} cannot be read: {}", file.name, file.error),
         (Err(_), None) if is_target_missing(context) => bail!(
@@ -104,42 +98,17 @@ pub(super) async fn recover(
     })
 }
 
-/// Stops the server. With `verify`, checks the tables and indexes before that, and the checksums after it.
-pub(super) async fn verify_and_stop(
-    context: &Context,
-    binaries: &Binaries,
-    collations: &CollationSurvey,
-    verify: bool,
-) -> anyhow::Result<()> {
-    if verify {
-        check_structure(context, collations).await.context(VERIFICATION_FAILED)?;
-    }
-    stop::stop_postgres(context, StopMode::Fast).await?;
-    if verify && context.server.read_control_file(binaries).await?.checksums {
-        let noted = |done, total| context.act_progress.note("checking the restored data", done, Some(total));
-        checksums::check(binaries, &context.server.layout.data(), STALL_TIMEOUT, noted)
-            .await
-            .context(VERIFICATION_FAILED)?;
-    }
-    Ok(())
+/// Starts a server that has left its recovery before, as [`recover`] leaves it.
+pub(super) async fn start_again(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
+    let control = context.server.read_control_file(binaries).await?;
+    configure(context, &control).await?;
+    replay(context, binaries, NO_ARCHIVE, &[], || false).await.map(drop)
 }
 
-/// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation has changed: the user
-/// is told to rebuild them, and can do so only if the cluster opens.
-async fn check_structure(context: &Context, collations: &CollationSurvey) -> anyhow::Result<()> {
-    let databases = amcheck::list_databases(&*context.server.session().await?).await?;
-    for database in &databases {
-        let check = Amcheck::open(&context.server.layout, database).await?;
-        let (process, skipped) = (check.process, collations.suspect_indexes(&database.to_string()));
-        let work = move |postmaster| ProcessWork::of_session(postmaster, process);
-        let checked = run_unless_stalled(
-            check.run(&skipped),
-            context.sample_work("checking tables and indexes", STALL_TIMEOUT, work),
-        );
-        checked.await?.with_context(|| format!("database {database}"))?;
-    }
-    tracing::info!(databases = databases.len(), "checked tables and indexes");
-    Ok(())
+async fn configure(context: &Context, control: &ControlData) -> anyhow::Result<()> {
+    context.server.facts.reset();
+    context.server.facts.update(|facts| facts.names = Names::Alone);
+    start::write_configuration(context, Some(control), &Names::Alone, GateState::Closed).await
 }
 
 /// Runs the server until it has left recovery. Returns the time of the last commit.
@@ -148,7 +117,7 @@ async fn replay(
     binaries: &Binaries,
     restore_command: &str,
     target: &[String],
-    fetcher: &WalFetcher<'_>,
+    is_fetching: impl Fn() -> bool,
 ) -> anyhow::Result<Option<Timestamp>> {
     let mut parameters = vec![
         format!("restore_command={restore_command}"),
@@ -171,7 +140,7 @@ async fn replay(
     start::launch_with_parameters(context, binaries, &parameters).await?;
     let sample = || {
         // The server is idle while it waits for a file. The fetcher reports a wait that lasts too long.
-        let postmaster = context.server.postmaster.current_state().pid().filter(|_| !fetcher.is_fetching());
+        let postmaster = context.server.postmaster.current_state().pid().filter(|_| !is_fetching());
         let work = postmaster.and_then(|pid| ProcessWork::of_server(i32::try_from(pid).ok()?));
         Sample { position: work.map(|work| work.run_time), patience: STALL_TIMEOUT }
     };

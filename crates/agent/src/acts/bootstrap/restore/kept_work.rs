@@ -1,0 +1,55 @@
+//! Keeps what an interrupted restore has done.
+//!
+//! Its files are always reused, so that only changed ones are downloaded again. If it was interrupted during its
+//! verification, the replay is not repeated either.
+
+use api::{MemberSettings, Restored};
+use backup::RestoredFrom;
+use postgres::Layout;
+use postgres::files::durable_file::DurableFile;
+use postgres::files::off_thread;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::choice_of_data;
+
+/// The result of a replay whose data directory awaits its verification.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Replayed {
+    /// The [`choice_of_data`] that was restored.
+    pub(super) choice: Value,
+    pub(super) restored: Restored,
+    pub(super) from: RestoredFrom,
+}
+
+pub(super) fn note_file(layout: &Layout) -> DurableFile<Replayed> {
+    DurableFile::new(layout.state_directory().join("replayed.json"))
+}
+
+/// Decides what becomes of the data directory that an earlier attempt has left. Returns whether it stays in place.
+pub(in crate::acts::bootstrap) async fn resumes(
+    layout: &Layout,
+    wanted: &MemberSettings,
+) -> anyhow::Result<bool> {
+    // A note that cannot be read costs only time.
+    let note = note_file(layout).read().await.ok().flatten();
+    let has_data = layout.finds_data().await;
+    if has_data && note.is_some_and(|note| note.choice == choice_of_data(wanted)) {
+        return Ok(true);
+    }
+    note_file(layout).delete().await?;
+    if has_data && wanted.origin().restore().is_some() {
+        reuse_files(layout).await?;
+    }
+    Ok(false)
+}
+
+/// Turns the data directory, if there is one, into the beginning of the next copy.
+pub(super) async fn reuse_files(layout: &Layout) -> anyhow::Result<()> {
+    if off_thread::exists(layout.data()).await {
+        off_thread::remove_tree(layout.unfinished_data()).await?;
+        off_thread::rename(layout.data(), layout.unfinished_data()).await?;
+    }
+    Ok(())
+}

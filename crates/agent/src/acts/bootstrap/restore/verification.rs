@@ -1,0 +1,81 @@
+//! Verifies restored data. That takes hours for a large database, so edits of the spec apply while it runs.
+
+use std::time::Duration;
+
+use anyhow::Context as _;
+use api::Restore;
+use ha::StopMode;
+use postgres::catalog::collations::CollationSurvey;
+use postgres::command::checksums;
+use postgres::command::process_work::ProcessWork;
+use postgres::files::binaries::Binaries;
+use postgres::verification::amcheck::{check_database, list_databases};
+
+use crate::acts::context::Context;
+use crate::acts::stop;
+use crate::backups::reading::backup_files::restore_processes;
+use crate::configuration::cluster_config::ClusterConfig;
+
+const STALL_TIMEOUT: Duration = Duration::from_secs(600);
+const FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
+
+/// Checks the tables and indexes, stops the server, and checks the checksums.
+pub(super) async fn verify_and_stop(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
+    unless_skipped(context, Box::pin(check_structure(context))).await?;
+    stop::stop_postgres(context, StopMode::Fast).await?;
+    if context.server.read_control_file(binaries).await?.checksums {
+        let noted = |done, total| context.act_progress.note("checking the restored data", done, Some(total));
+        let data = context.server.layout.data();
+        unless_skipped(context, async { Ok(checksums::check(binaries, &data, STALL_TIMEOUT, noted).await?) })
+            .await?;
+    }
+    Ok(())
+}
+
+/// Resolves when the restore's settings satisfy `condition`.
+pub(super) async fn wait_for_spec(context: &Context, condition: impl Fn(&Restore) -> bool) {
+    let holds = |known: &ClusterConfig| {
+        known.settings.as_ref().and_then(|settings| settings.restore.as_ref()).is_some_and(&condition)
+    };
+    if context.cluster_config.subscribe().wait_for(holds).await.is_err() {
+        std::future::pending::<()>().await;
+    }
+}
+
+pub(super) fn chosen_processes(context: &Context) -> Option<u16> {
+    context.settings().ok()?.restore.as_ref()?.processes
+}
+
+async fn unless_skipped(
+    context: &Context,
+    check: impl Future<Output = anyhow::Result<()>>,
+) -> anyhow::Result<()> {
+    tokio::select! {
+        biased;
+        () = wait_for_spec(context, |restore| restore.skip_verification) => {
+            tracing::info!("the verification is skipped");
+            Ok(())
+        }
+        checked = check => checked.context(FAILED),
+    }
+}
+
+/// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation has changed: the user
+/// is told to rebuild them, and can do so only if the cluster opens.
+async fn check_structure(context: &Context) -> anyhow::Result<()> {
+    let layout = &context.server.layout;
+    let collations = CollationSurvey::read(layout).await?;
+    let databases = list_databases(&*context.server.session().await?).await?;
+    let sessions = || restore_processes(chosen_processes(context));
+    let watch = |process| {
+        let work = move |postmaster| ProcessWork::of_session(postmaster, process);
+        context.sample_work("checking tables and indexes", STALL_TIMEOUT, work)
+    };
+    for database in &databases {
+        let skipped = collations.suspect_indexes(&database.to_string());
+        let checked = check_database(layout, database.as_ref(), &skipped, sessions, watch).await;
+        checked.with_context(|| format!("database {database}"))?;
+    }
+    tracing::info!(databases = databases.len(), "checked tables and indexes");
+    Ok(())
+}
