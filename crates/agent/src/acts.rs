@@ -28,7 +28,7 @@ use ha::ServerAction;
 use bootstrap::{initialise, provision};
 use context::Context;
 use major_upgrade::{attempt, outcome, pause_clock};
-use repair::{clone, rewind};
+use repair::{catch_up, clone, rewind};
 use replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
 
 pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
@@ -63,6 +63,7 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::StartStandby => start::start_standby(context).await,
         ServerAction::StartPrimary { fence, names } => start::start_primary(context, &fence, &names).await,
         ServerAction::Follow { upstream } => follow::follow(context, &upstream).await,
+        ServerAction::FetchWal { from } => Box::pin(catch_up::fetch_wal(context, &from)).await,
         ServerAction::Stop { mode } => stop::stop_postgres(context, mode).await,
         ServerAction::Seal { below } => {
             site::without_feed(context, Box::pin(seal::seal(context, below))).await

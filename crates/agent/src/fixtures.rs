@@ -84,6 +84,8 @@ pub(crate) fn view(record: Record, postgres: Postgres) -> View {
         rewound_wal_end: None,
         upgrade: ha::UpgradeView::default(),
         checkpoints_pending: false,
+        sealing: false,
+        may_fetch_wal: false,
         volume: ha::VolumeView::default(),
         role: ha::Role::Regular,
         spool: None,

@@ -198,6 +198,12 @@ pub enum ServerAction {
     Follow {
         upstream: Upstream,
     },
+    /// Durably store the leader's epoch, then add files of its history from the WAL archive to this standby, which
+    /// has no upstream. Each file is flushed and placed only while no seal forbids following that leader, and makes
+    /// the end of the log unknown.
+    FetchWal {
+        from: Upstream,
+    },
     Stop {
         mode: StopMode,
     },
@@ -289,6 +295,7 @@ pub enum ServerActionKind {
     StartStandby,
     StartPrimary,
     Follow,
+    FetchWal,
     Stop,
     Seal,
     Promote,
@@ -322,6 +329,7 @@ impl ServerAction {
             Self::StartStandby => ServerActionKind::StartStandby,
             Self::StartPrimary { .. } => ServerActionKind::StartPrimary,
             Self::Follow { .. } => ServerActionKind::Follow,
+            Self::FetchWal { .. } => ServerActionKind::FetchWal,
             Self::Stop { .. } => ServerActionKind::Stop,
             Self::Seal { .. } => ServerActionKind::Seal,
             Self::Promote { .. } => ServerActionKind::Promote,
@@ -356,6 +364,7 @@ impl ServerActionKind {
             Self::StartStandby => "starting as a standby",
             Self::StartPrimary => "starting as primary",
             Self::Follow => "connecting to the leader",
+            Self::FetchWal => "catching up from the WAL archive",
             Self::Stop => "stopping PostgreSQL",
             Self::Seal => "stopping replication for an election",
             Self::Promote => "promoting the standby",
@@ -390,6 +399,7 @@ impl ServerActionKind {
             Self::StartStandby => "start-standby",
             Self::StartPrimary => "start-primary",
             Self::Follow => "follow",
+            Self::FetchWal => "fetch-wal",
             Self::Stop => "stop",
             Self::Seal => "seal",
             Self::Promote => "promote",

@@ -90,6 +90,9 @@ pub struct Announcement {
     /// The sender has WAL left to replay. If it became the leader, clients would have to wait for the replay.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub backlog: bool,
+    /// The sender is working on its `report`. That can take minutes, if replay is slow or much WAL has to be read.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sealing: bool,
     pub timeline: Option<Timeline>,
     /// The sender has promised to acknowledge nothing of an epoch below this one.
     pub sealed_below: Epoch,

@@ -51,6 +51,7 @@ use context::{DecisionContext, Snapshot};
 
 pub use context::names_for;
 pub(crate) use decoding::with_failover;
+pub use recorded_leader::MAX_SEAL_PATIENCE;
 pub(crate) use site::{SiteMemory, site_news};
 pub(crate) use switchover::is_request_due;
 pub use switchover::{PROXY_QUIET_TIMEOUT, lags_for_switchover};

@@ -91,7 +91,9 @@ pub enum Reason {
     Diverged {
         mine: Position,
     },
-    /// The leader no longer has the WAL that this standby needs next, so the standby can never stream again.
+    /// The leader no longer has the WAL that this standby needs next, but the archive may have it.
+    FetchingWal,
+    /// Neither the leader nor an archive has the WAL that this standby needs next, so it can never stream again.
     WalRemoved {
         /// Where the log of this standby ends, as far as that is known.
         needs: Lsn,
@@ -201,7 +203,10 @@ impl Reason {
             }
             Self::ElectorateNotSatisfied { .. } => "too few members are reachable for a safe election",
             Self::WalRemoved { .. } => {
-                "the leader no longer has the WAL that this member needs, so it is cloned anew"
+                "the leader no longer has the WAL that this member needs, and no archive delivers it, so it is cloned anew"
+            }
+            Self::FetchingWal => {
+                "the leader no longer has the WAL that this member needs, so it catches up from the WAL archive"
             }
             Self::RewindFails { .. } => "rewinding its data failed repeatedly, so it is cloned anew",
             Self::Diverged { .. } => "its WAL has diverged from the leader's",

@@ -34,7 +34,7 @@ pub mod wait_reasons;
 
 pub use action::{Action, FenceToken, Purpose, RouteAction, ServerAction, ServerActionKind, StopMode, Swap};
 pub use announcement::{Announcement, Condition, Echo, SealReport, ServerDetails};
-pub use decide::{PROXY_QUIET_TIMEOUT, decide, lags_for_switchover, names_for};
+pub use decide::{MAX_SEAL_PATIENCE, PROXY_QUIET_TIMEOUT, decide, lags_for_switchover, names_for};
 pub use decision::{Decision, Reason, Refusal};
 pub use electorate::Electorate;
 #[cfg(any(test, feature = "switchable-rules"))]

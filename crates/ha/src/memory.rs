@@ -55,6 +55,8 @@ pub struct Memory {
     pub(crate) sealed_since: Option<(Epoch, Instant)>,
     /// Since when the record has named this member as leader while its PostgreSQL is not a primary.
     pub(crate) down_since: Option<Instant>,
+    /// When this stopped leader last put off its restart, because its standbys were still sealing.
+    pub(crate) awaited_seals_at: Option<Instant>,
     /// When this leader's right to lead was last confirmed, by its standbys or by a read of the record (§5).
     pub(crate) authority_at: Option<Instant>,
     /// The newest epoch in which the Service `pgwrite` was seen to point to this member.
@@ -79,7 +81,8 @@ pub struct Memory {
     pub(crate) could_win_since: Option<Instant>,
     /// The streams of this leader's standbys.
     pub(crate) standbys: BTreeMap<Incarnation, StreamHealth>,
-    /// When this member first saw a switchover in the record, or first wanted to start a switchover.
+    /// When this member first saw a switchover in the record, or first wanted to start a switchover. For a
+    /// standby, the time begins again for as long as the leader serves.
     pub(crate) switchover_since: Option<Instant>,
     /// The generation of the record at the previous decision.
     pub(crate) generation_seen: u64,
@@ -94,6 +97,8 @@ pub struct Memory {
     /// The repair that the data directory needs once PostgreSQL has stopped. The choice of repair depends on
     /// the leader's WAL, so it is valid only in the given epoch.
     pub(crate) repair: Option<(Epoch, Repair)>,
+    /// Why this member's copy is being replaced, until it streams again.
+    pub(crate) clone_cause: Option<crate::decision::Reason>,
     /// Since when this standby's replay position has been outside its leader's WAL history.
     pub(crate) diverged_since: Option<Instant>,
     /// Since when this agent has known that its intact data directory cannot follow the leader.

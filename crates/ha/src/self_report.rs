@@ -100,6 +100,7 @@ impl Announcement {
             promotes: None,
             promotion_moved_at: recorded_life.and(view.promotion_moved_at),
             backlog: matches!(&view.postgres, Postgres::Standby(standby) if standby.has_backlog()),
+            sealing: view.sealing && !view.volume.is_late && !view.role.is_passive(),
             timeline,
             sealed_below: view.promise.sealed_below,
             report: seal_report(view),

@@ -82,6 +82,7 @@ pub struct Standby {
     pub received: Option<Lsn>,
     /// When the agent last saw `received` grow. New WAL shows that the upstream is alive.
     pub received_at: Option<Instant>,
+    /// If `answers` is false, this is a lower bound while replay is seen to advance, and otherwise unknown.
     pub replayed: Option<Lsn>,
     /// The end of the local WAL, or `None` if it has not been measured. The agent measures it by reading the
     /// WAL files while the server is not streaming (§4 step 3). If the WAL is damaged, this is the readable end.
@@ -144,6 +145,9 @@ pub struct Walsender {
     pub flushed: Option<Lsn>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replayed: Option<Lsn>,
+    /// How long ago the primary flushed the WAL that the standby is replaying.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_lag_millis: Option<u64>,
 }
 
 /// A server out of recovery.
@@ -315,6 +319,12 @@ pub struct View {
     /// leave. See [`Decision::writes_checkpoints`](crate::Decision::writes_checkpoints).
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub checkpoints_pending: bool,
+    /// The driver is stopping this standby's stream or searching for the end of its WAL, and has not failed at it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sealing: bool,
+    /// There is a WAL archive, and it has not failed to continue this standby's log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_fetch_wal: bool,
     #[serde(default, skip_serializing_if = "Role::is_regular")]
     pub role: Role,
     /// A shadow's spool. `None` for other roles, and while the driver does not know its state.

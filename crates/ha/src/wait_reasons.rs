@@ -68,6 +68,7 @@ awaited! {
     NewImage = "programs of the recorded major version",
     RecordOfUpgrade = "the record that commits the upgrade",
     CloneAfterUpgrade = "a committed epoch of the new system",
+    SlowSeals = "the seals of standbys that are still working on them",
     AllVoters = "the positions of all voters",
     Volume = "a successful probe of the volume",
     RepairTurn = "its turn to be repaired",
@@ -148,6 +149,9 @@ impl Awaited {
             }
             Self::Standbys => {
                 "it gives the standbys time to elect a new leader, before it starts as primary again"
+            }
+            Self::SlowSeals => {
+                "the election waits for standbys that must first replay a slow WAL record, or read much WAL"
             }
             Self::Successor => "a switchover waits for a standby that has received and replayed all WAL",
             Self::Checkpoints => "a switchover waits for checkpoints, which keep the pause in writes short",

@@ -63,7 +63,6 @@ pub const OWNED: &[&str] = &[
     "primary_slot_name",
     "promote_trigger_file",
     "recovery_end_command",
-    "recovery_init_sync_method",
     "recovery_min_apply_delay",
     "recovery_prefetch",
     "recovery_target",
@@ -116,7 +115,7 @@ pub const OWNED_PREFIXES: &[&str] = &[
     "hosts_file",
     "krb_",
     "primary_",
-    "recovery_",
+    "recovery_target",
     "ssl",
     "synchronous_",
     "syslog_",
@@ -163,7 +162,13 @@ mod tests {
         ] {
             assert!(is_owned(name), "{name}");
         }
-        for name in ["shared_buffers", "work_mem", "hot_standby_feedback", "pg_stat_statements.max"] {
+        for name in [
+            "shared_buffers",
+            "work_mem",
+            "hot_standby_feedback",
+            "recovery_init_sync_method",
+            "pg_stat_statements.max",
+        ] {
             assert!(!is_owned(name), "{name}");
         }
     }

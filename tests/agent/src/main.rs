@@ -13,7 +13,6 @@ mod dirty_pages;
 mod faults;
 mod hba_secret;
 mod import;
-mod load;
 mod logical_slots;
 mod major_upgrade;
 mod parameters;

@@ -9,11 +9,12 @@ use libtest_mimic::{Arguments, Trial};
 use postgres::Binaries;
 
 use crate::faults::{
-    damaged_files, disks, full_volumes, late_watches, locked_catalog, rejoin, separate_duties, stuck_receiver,
+    damaged_files, disks, full_volumes, late_watches, load, locked_catalog, rejoin, separate_duties,
+    stuck_receiver,
 };
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
-    authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import, load,
+    authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
     logical_slots, major_upgrade, parameters, passwords, pools, proxy, slow, strangers, subscriptions,
 };
 

@@ -113,6 +113,7 @@ impl ModelAction {
             ServerAction::Initialise
             | ServerAction::WipeUnrecorded
             | ServerAction::Clone { .. }
+            | ServerAction::FetchWal { .. }
             | ServerAction::Prepare { .. }
             | ServerAction::HaltDecoding { .. }
             | ServerAction::Provision

@@ -301,6 +301,8 @@ impl Knowledge {
             promotion_moved_at: None,
             rewound_wal_end: None,
             checkpoints_pending: false,
+            sealing: false,
+            may_fetch_wal: false,
             role: ha::Role::Regular,
             spool: None,
             held: false,
@@ -353,7 +355,15 @@ impl OwnState {
                     .into_iter()
                     .filter_map(|who| Some((who.incarnation(), (*senders.of(who))?)))
                     .map(|(id, at)| {
-                        (id, Walsender { streaming: true, flushed: Some(lsn(at)), replayed: None })
+                        (
+                            id,
+                            Walsender {
+                                streaming: true,
+                                flushed: Some(lsn(at)),
+                                replayed: None,
+                                replay_lag_millis: None,
+                            },
+                        )
                     })
                     .collect();
                 Postgres::Primary(Box::new(ha::Primary {

@@ -100,6 +100,11 @@ impl World {
             | ServerAction::Receive { .. }
             | ServerAction::TrimSpool { .. }
             | ServerAction::Follow { .. } => self.begin_short(m, life, action, quick, slow),
+            ServerAction::FetchWal { ref from } => {
+                if self.begin_fetch(m, from) {
+                    self.begin_short(m, life, action, slow, slow);
+                }
+            }
             // The primary keeps serving while it waits, and then stops whatever has been decided since.
             ServerAction::Stop { mode: StopMode::Fast } if has_proxied_clients => {
                 self.begin_short(m, life, action, self.proxy_wait, slow);
@@ -418,6 +423,11 @@ impl World {
                         member.keep_record(&known);
                     }
                     self.attach(m, upstream);
+                }
+            }
+            ServerAction::FetchWal { from } => {
+                if agent.doing.remove(&short) {
+                    self.place_fetched_wal(m, from);
                 }
             }
             ServerAction::Receive { from } => {

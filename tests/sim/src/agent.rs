@@ -143,6 +143,9 @@ impl World {
                 .filter(|_| lacks_stream)
                 .map(|data| data.wal.position().lsn),
             checkpoints_pending: agent.checkpoints_end_at.is_none_or(|at| self.now < at),
+            sealing: agent.doing.contains(&crate::member::ShortAct::Server(ha::ServerActionKind::Seal))
+                && member.can_write(self.now),
+            may_fetch_wal: self.may_fetch_wal(member),
             role: pod.role,
             spool: self.spool_view(m),
             held: self.is_held(m),
@@ -212,6 +215,7 @@ impl World {
                     streaming: true,
                     flushed: sender.flushed.map(lsn),
                     replayed: None,
+                    replay_lag_millis: None,
                 };
                 Postgres::Primary(Box::new(Primary {
                     timeline: Timeline(primary.timeline),

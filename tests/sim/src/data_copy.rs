@@ -34,6 +34,10 @@ impl World {
             }
             return;
         }
+        let mut clone = (!rewinds).then(|| source.clone().cloned());
+        if let Some(clone) = &mut clone {
+            self.restore_instead(m, clone);
+        }
         let Some(member) = self.members.get_mut(m) else { return };
         if member.pod.as_ref().is_some_and(|pod| pod.major != source.major) {
             self.report_violation(format!("S2: pg-{m} copies from pg-{p}, which has another major"));
@@ -47,8 +51,7 @@ impl World {
             let more = data.consistent_at > data.wal.end() || data.unstartable;
             member.promise.catching_up = more.then(|| source.wal.timeline());
         } else {
-            let data = source.cloned();
-            member.data = Some(data);
+            member.data = clone;
             member.promise.system_identifier = system;
             member.promise.bootstrap = ha::Bootstrap::Member;
             member.promise.forget_copy();

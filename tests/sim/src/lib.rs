@@ -13,6 +13,7 @@
 pub mod actions;
 pub mod agent;
 pub mod api_server;
+mod archive;
 pub mod data_copy;
 pub mod dice;
 pub mod event;

@@ -88,6 +88,8 @@ pub struct StandbyState {
     /// Replay stalls until this time, at this position. This models a recovery conflict, a restart or a slow
     /// disk (P8).
     pub stall: Option<(u64, usize)>,
+    /// The archive has failed to continue the log in this run of PostgreSQL.
+    pub is_beyond_archive: bool,
 }
 
 impl StandbyState {
@@ -138,6 +140,7 @@ pub struct PrimaryState {
 }
 
 #[derive(Debug, Clone)]
+#[expect(clippy::large_enum_variant, reason = "most members are standbys")]
 pub enum PostgresState {
     Down,
     /// Holds the `synchronous_standby_names` if the agent asked for a primary, and `None` for a standby.

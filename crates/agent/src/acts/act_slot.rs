@@ -20,6 +20,7 @@ const FAILURES_BEFORE_REPORT: u32 = 3;
 const FORGOTTEN_AFTER: Duration = Duration::from_secs(60);
 /// A retry has got past the error once it has run this much longer than twice the longest failed attempt.
 const RETRY_MARGIN: Duration = Duration::from_secs(10);
+const SLOW_SEAL: Duration = Duration::from_millis(300);
 
 /// The kind of work that runs in the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -190,6 +191,20 @@ impl ActSlot {
         self.running.as_ref().map(|running| running.act)
     }
 
+    /// See [`ha::View::sealing`]. The usual seal is too quick to be worth an announcement.
+    pub(crate) fn is_sealing_slowly(&self, now: Instant) -> bool {
+        self.running.as_ref().is_some_and(|running| {
+            matches!(
+                running.act,
+                SlotAct::Protocol(ServerActionKind::Seal) | SlotAct::Upkeep(Upkeep::EndOfLog)
+            ) && now.since(running.since) >= SLOW_SEAL
+                && self
+                    .failures
+                    .get(&running.act)
+                    .is_none_or(|last| running.since.since(last.at) >= FORGOTTEN_AFTER)
+        })
+    }
+
     /// Returns an act that keeps failing and is still retried, and its last error.
     pub(crate) fn repeated_failure(&self, now: Instant) -> Option<(SlotAct, &str)> {
         let is_current = |act: SlotAct, failure: &ActFailure| match &self.running {
@@ -255,6 +270,7 @@ fn owns_data_directory(kind: ServerActionKind) -> bool {
         ServerActionKind::StartStandby
         | ServerActionKind::StartPrimary
         | ServerActionKind::Follow
+        | ServerActionKind::FetchWal
         | ServerActionKind::Stop
         | ServerActionKind::Seal
         | ServerActionKind::Promote
@@ -289,6 +305,7 @@ fn urgency(actions: &[ServerAction]) -> u8 {
         | ServerAction::StartStandby
         | ServerAction::StartPrimary { .. }
         | ServerAction::Follow { .. }
+        | ServerAction::FetchWal { .. }
         | ServerAction::Promote { .. }
         | ServerAction::SetNames { .. }
         | ServerAction::HaltDecoding { .. }

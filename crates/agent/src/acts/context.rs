@@ -19,6 +19,7 @@ use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
 use super::collations::ImageCheck;
 use super::major_upgrade::SharedUpgrade;
+use super::repair::futile_clones::CloneHistory;
 use super::replication::first_checkpoint::FirstCheckpoint;
 use super::replication::logical_slots::{self, SlotMemory};
 use super::shadow::{Shadow, is_shadow};
@@ -76,6 +77,7 @@ pub(crate) struct ActMemory {
     /// The state of the import, while it is this member's turn.
     pub(crate) import: tokio::sync::watch::Sender<api::ImportStatus>,
     pub(crate) first_checkpoint: FirstCheckpoint,
+    pub(crate) clones: CloneHistory,
     pub(super) logical_slots: SlotMemory,
 }
 
@@ -212,6 +214,13 @@ impl Context {
         is_shadow(self) || self.promise.get().last_record.is_some_and(|record| record.is_standby_site())
     }
 
+    /// Spare WAL files are harmless on a member that is never promoted, and on a primary that nobody will rewind to.
+    pub(crate) fn recycles_wal(&self) -> bool {
+        self.config.is_passive()
+            || self.promise.get().bootstrap == Bootstrap::Unrecorded
+            || self.server.facts.get().has_had_all_members
+    }
+
     pub(crate) fn site_archive_timeout(&self) -> Option<Duration> {
         Some(self.settings().ok()?.site.as_ref()?.archive_timeout.as_std())
     }
@@ -244,6 +253,9 @@ impl Context {
         if let Some(retention) = self.server.retention() {
             user = user.with_retention(retention);
         }
+        if self.server.has_own_file_system {
+            user = user.with_own_file_system();
+        }
         let mut protocol = Protocol::new(
             self.server.binaries()?.major(),
             self.server.layout.clone(),
@@ -260,6 +272,7 @@ impl Context {
             protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
         }
         protocol.has_outgoing_gate = self.server.facts.get().has_outgoing_gate;
+        protocol.recycles_wal = self.recycles_wal();
         protocol.is_fed = upstream.is_none() && self.is_fed();
         if let Some(timeout) = self.site_archive_timeout() {
             protocol.archive_timeout_seconds = timeout.as_secs().max(1);

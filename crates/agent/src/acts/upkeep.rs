@@ -73,6 +73,7 @@ fn newest_configuration(
         hba_secret: known.hba_secret.clone(),
         timeouts: context.replication_timeouts(),
         is_fed: context.is_fed(),
+        recycles_wal: context.recycles_wal(),
         site_archive_timeout: context.site_archive_timeout(),
         retention: context.server.retention(),
         logical_mode: logical_slots::wanted_mode(context),

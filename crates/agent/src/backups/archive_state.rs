@@ -6,7 +6,6 @@ pub(crate) mod duty;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -44,8 +43,6 @@ pub(crate) struct Archiving {
     pub(super) destinations: watch::Sender<Vec<Arc<Destination>>>,
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_lock: tokio::sync::Mutex<()>,
-    /// Whether this agent process has tried to clone from a backup.
-    pub(crate) has_tried_backup_clone: AtomicBool,
     /// By repository name. It outlives the destinations, which a restart of PostgreSQL replaces.
     last_reads: Mutex<BTreeMap<String, LastRead>>,
     gaps: Mutex<Gaps>,
@@ -65,7 +62,6 @@ impl Archiving {
             replicated: watch::Sender::default(),
             destinations: watch::Sender::default(),
             backup_lock: tokio::sync::Mutex::default(),
-            has_tried_backup_clone: AtomicBool::default(),
             last_reads: Mutex::default(),
             gaps: Mutex::default(),
             gaps_path: layout.state_directory().join("archive-gaps.json"),

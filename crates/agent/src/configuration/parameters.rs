@@ -77,6 +77,7 @@ pub(crate) struct LoadedConfiguration {
     pub(crate) logical_mode: LogicalMode,
     pub(crate) timeouts: TimeoutsFor,
     pub(crate) is_fed: bool,
+    pub(crate) recycles_wal: bool,
     pub(crate) site_archive_timeout: Option<Duration>,
 }
 

@@ -44,6 +44,9 @@ impl Driver {
                 swap.purpose == Purpose::CommitEpoch && on_server.contains(&ServerAction::OpenGate);
             self.start_swap(swap, clients_wait.then_some(CLIENTS_HEAD_START));
         }
+        if announcement.streams_from.is_some() || view.spool.as_ref().is_some_and(|it| it.end > it.released) {
+            self.context.memory.clones.note_stream();
+        }
         self.watch_for_crash_loop(self.reporter.is_ready(), now);
         if self.context.memory.failed_attempt.take_correction() {
             self.act_slot.forget_failures(SlotAct::Protocol(ServerActionKind::Initialise));

@@ -27,6 +27,7 @@ impl Driver {
             promoting: self.act_slot.may_be_promoting(self.probe.get().probed_at),
             terminating: *self.context.server.postmaster.terminating().borrow(),
             checkpoints_pending: self.switchover_checkpoints.are_pending(),
+            sealing: self.act_slot.is_sealing_slowly(now),
         };
         let mut view = view::gather(&self.context, wanted, loop_state);
         site::add_to_view(&self.context, wanted, &mut view);

@@ -9,6 +9,7 @@ use api::{Capability, DurabilityMode, MemberSettings, PoolRole, WhenShort};
 use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View, VolumeView};
 
 use crate::acts::context::Context;
+use crate::acts::repair::catch_up;
 use crate::acts::replication::logical_slots;
 use crate::acts::shadow;
 
@@ -26,6 +27,7 @@ pub(super) struct LoopState {
     pub(super) promoting: bool,
     pub(super) terminating: bool,
     pub(super) checkpoints_pending: bool,
+    pub(super) sealing: bool,
 }
 
 pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: LoopState) -> View {
@@ -49,6 +51,8 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         promotion_moved_at: context.act_progress.advanced_at().filter(|_| loop_state.promoting),
         rewound_wal_end: context.server.facts.get().rewound_wal_end,
         checkpoints_pending: loop_state.checkpoints_pending,
+        sealing: loop_state.sealing,
+        may_fetch_wal: catch_up::may_help(context, wanted),
         role: match context.config.pool_role {
             None | Some(PoolRole::Spare) => Role::Regular,
             Some(PoolRole::Reporting) => Role::Reporting,

@@ -50,6 +50,7 @@ impl EventSender {
                 ServerActionKind::WipeUnrecorded
                 | ServerActionKind::StartStandby
                 | ServerActionKind::Follow
+                | ServerActionKind::FetchWal
                 | ServerActionKind::Stop
                 | ServerActionKind::Seal
                 | ServerActionKind::SetNames

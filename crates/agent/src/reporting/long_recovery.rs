@@ -32,6 +32,8 @@ impl LongRecovery {
             // them for as long as a transaction with more than 64 subtransactions is open on the leader, even
             // though it has not stalled (P29).
             Postgres::Standby(standby) if !standby.answers && standby.streaming => true,
+            // Crash recovery does not move the position, which is known only while replay advances.
+            Postgres::Standby(standby) if !standby.answers && standby.replayed.is_some() => true,
             Postgres::Standby(standby) => {
                 // If the agent cannot connect to the standby, `received` holds the replay position from the
                 // control file.

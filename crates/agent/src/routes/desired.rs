@@ -214,7 +214,7 @@ mod tests {
     }
 
     fn sender(flushed: u64) -> Walsender {
-        Walsender { streaming: true, flushed: Some(Lsn(flushed)), replayed: None }
+        Walsender { streaming: true, flushed: Some(Lsn(flushed)), replayed: None, replay_lag_millis: None }
     }
 
     struct ReaderInputs {

@@ -33,6 +33,7 @@ pub(crate) struct LocalServer {
     pub(crate) postmaster: Postmaster,
     pub(crate) facts: SharedServerFacts,
     pub(crate) volume: MeasuredVolume,
+    pub(crate) has_own_file_system: bool,
     pub(crate) faults: VolumeFaults,
     pub(crate) acts: ActCounters,
     /// Notify this to probe PostgreSQL at once.
@@ -67,6 +68,7 @@ impl LocalServer {
         }
         Self {
             volume: MeasuredVolume::measure_first(&layout).await,
+            has_own_file_system: postgres::files::volume::is_own_file_system(&layout),
             data_major: Mutex::new(read_data_major(&layout).await),
             layout,
             postmaster,

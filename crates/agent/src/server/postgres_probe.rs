@@ -230,6 +230,7 @@ async fn probe_running_server(
                 Ok(replay) => server.facts.update(|facts| {
                     if facts.run == run {
                         facts.replay = replay;
+                        facts.is_beyond_archive &= !seen.streaming;
                         (facts.standby_started, facts.is_streaming) = (Some(seen.started), seen.streaming);
                     }
                 }),
@@ -346,12 +347,17 @@ fn primary(server: &LocalServer, seen: &ObservedPrimary) -> ha::Primary {
     for sender in &seen.walsenders {
         let Some(member) = sender.member() else { continue };
         // Two connections of one member count as one member (I10), with the higher flush position.
-        let entry =
-            walsenders.entry(member).or_insert(Walsender { streaming: false, flushed: None, replayed: None });
+        let entry = walsenders.entry(member).or_insert(Walsender {
+            streaming: false,
+            flushed: None,
+            replayed: None,
+            replay_lag_millis: None,
+        });
         if sender.is_streaming() {
             entry.streaming = true;
             entry.flushed = entry.flushed.max(sender.flushed);
             entry.replayed = entry.replayed.max(sender.replayed);
+            entry.replay_lag_millis = sender.replay_lag_millis;
         }
     }
     ha::Primary {

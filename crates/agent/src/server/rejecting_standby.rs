@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use ha::{Instant, Position, Standby};
+use ha::{Instant, Lsn, Position, Standby};
 use postgres::command::controldata::ControlData;
 use postgres::command::rewind::find_missing_start;
 use postgres::command::waldump::WalReader;
@@ -20,6 +20,8 @@ use crate::server::local_server::LocalServer;
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
 /// Each read of the control file runs `pg_controldata`, so it is not repeated at every probe.
 const CONTROL_FILE_INTERVAL: Duration = Duration::from_secs(5);
+/// Replay counts as going on for this long after it has reached another segment.
+const SEGMENT_PATIENCE: Duration = Duration::from_secs(10);
 const WAL_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The observed state of the standby. A restart of PostgreSQL resets everything but `rejected_before`.
@@ -34,6 +36,10 @@ pub(super) struct RejectingStandby {
     read_at: Option<Instant>,
     /// A lower bound for the end of the standby's WAL.
     reached: Option<Position>,
+    /// A lower bound for the replay position.
+    checkpointed: Option<Lsn>,
+    /// The highest segment that replay was seen in, and when it was first seen there.
+    replayed: Option<(u64, Instant)>,
 }
 
 impl RejectingStandby {
@@ -63,6 +69,7 @@ impl RejectingStandby {
                 measure_rewound_wal(server, &control, facts.run).await?;
             } else {
                 self.reached = (!control.backup_pending).then(|| reached(&control)).max(self.reached);
+                self.checkpointed = Some(reached(&control).lsn);
             }
         }
         if is_rewound {
@@ -72,13 +79,19 @@ impl RejectingStandby {
         let Some(Position { timeline, lsn }) = self.reached else { return Ok(None) };
         let receives = rejecting_standby::has_walreceiver(&server.layout, &server.config.cluster).await?;
         let detached = facts.detached && facts.upstream.is_none() && !receives;
+        let segment =
+            rejecting_standby::replayed_segment(&server.layout, server.segment_size().await?).await?;
+        if segment > self.replayed.map(|(known, _)| known) {
+            self.replayed = segment.zip(Some(now));
+        }
+        let is_replaying = self.replayed.is_some_and(|(_, at)| now.since(at) < SEGMENT_PATIENCE);
         Ok(Some(Standby {
             timeline,
             streaming: receives && facts.upstream.is_some(),
             upstream: facts.upstream,
             received: Some(lsn),
             received_at: None,
-            replayed: None,
+            replayed: self.checkpointed.filter(|_| is_replaying),
             end: facts.end.filter(|_| detached),
             gate: facts.gate,
             answers: false,

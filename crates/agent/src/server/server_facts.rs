@@ -78,6 +78,12 @@ pub(crate) struct ServerFacts {
     pub(crate) provisioned: bool,
     /// Members whose slot and role were created or found in this run.
     pub(crate) prepared: BTreeSet<Incarnation>,
+    /// Every member with a slot has used it at one time since this server became a primary.
+    pub(crate) has_had_all_members: bool,
+    /// The WAL archive has failed to continue this standby's log since it last streamed.
+    pub(crate) is_beyond_archive: bool,
+    /// The end of the last segment that this run has got from the WAL archive.
+    pub(crate) fed_until: Option<ha::Lsn>,
     /// Members whose slots were unused and held back VACUUM at the last check.
     pub(crate) idle_slots: BTreeSet<Incarnation>,
     /// How much of this server's WAL each peer was known to have while this server was a standby. Their slots
@@ -138,6 +144,9 @@ impl ServerFacts {
             fence_xid: None,
             provisioned: false,
             prepared: BTreeSet::new(),
+            has_had_all_members: false,
+            is_beyond_archive: false,
+            fed_until: None,
             idle_slots: BTreeSet::new(),
             peers_flushed: BTreeMap::new(),
             cleaned_up_for: None,

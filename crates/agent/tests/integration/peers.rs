@@ -47,6 +47,7 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         promotes: None,
         promotion_moved_at: None,
         backlog: false,
+        sealing: false,
         timeline: None,
         sealed_below: Epoch(0),
         report: None,

@@ -41,6 +41,8 @@ use super::switchover;
 const CRASH_GRACE: Duration = Duration::from_secs(1);
 /// Used instead of `CRASH_GRACE` when enough standbys are already sealed to elect a successor.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
+/// How long a standby's seal may wait for one slow WAL record, before its PostgreSQL is restarted.
+pub const MAX_SEAL_PATIENCE: Duration = Duration::from_secs(120);
 
 pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
     let view = ctx.view;
@@ -178,7 +180,9 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
         return;
     }
     let due = if restarting { now } else { since.after(time_for_election(ctx)) };
-    if now >= due {
+    if now >= due && !restarting && awaits_slow_seals(ctx, since) {
+        ctx.wait_for(Awaited::SlowSeals);
+    } else if now >= due {
         raise_epoch(ctx);
     } else {
         ctx.wake_at(due);
@@ -198,6 +202,21 @@ fn time_for_election(ctx: &DecisionContext<'_>) -> Duration {
         .map(|said| said.member.clone())
         .collect();
     if ctx.satisfies_electorates(&sealed, false, &BTreeSet::new()) { ELECTION_GRACE } else { CRASH_GRACE }
+}
+
+/// Whether enough standbys for an election are still sealing, or were a moment ago. They are done sooner than this
+/// member's crash recovery would be, during which they would not elect.
+fn awaits_slow_seals(ctx: &mut DecisionContext<'_>, down_since: crate::types::Instant) -> bool {
+    let epoch = ctx.epoch();
+    let coming = ctx.active_peers().filter(|said| said.sealing || said.sealed_below > epoch);
+    let coming: BTreeSet<MemberId> = coming.map(|said| said.member.clone()).collect();
+    if ctx.active_peers().any(|said| said.sealing)
+        && ctx.satisfies_electorates(&coming, false, &BTreeSet::new())
+        && ctx.now.since(down_since) < MAX_SEAL_PATIENCE
+    {
+        ctx.memory.awaited_seals_at = Some(ctx.now);
+    }
+    ctx.memory.awaited_seals_at.is_some_and(|at| at >= down_since && ctx.now.since(at) < ELECTION_GRACE)
 }
 
 /// Raises the epoch on the same timeline. Safe because this member's WAL has every acknowledged commit (§4).

@@ -1,6 +1,7 @@
 //! Repairs a data directory that cannot follow the leader, by a rewind or a new clone (§4 step 10, I12).
 //!
-//! A directory cannot follow if its log has diverged, or if it needs WAL that the leader has removed. A copy
+//! A directory cannot follow if its log has diverged, or if it needs WAL that the leader has removed. The WAL
+//! archive may still have that WAL, which is cheaper than any new copy. A copy
 //! is never discarded if it may be the last one or if an election depends on it (S6).
 
 use std::time::Duration;
@@ -87,7 +88,7 @@ pub(super) fn stop_if_never_consistent(ctx: &mut DecisionContext<'_>) -> bool {
     let removed = needs.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins);
     let Some((needs, begins)) = removed else { return false };
     ctx.memory.repair_attempts = MAX_REPAIR_ATTEMPTS;
-    ctx.because(Reason::WalRemoved { needs, begins });
+    explain_clone(ctx, Reason::WalRemoved { needs, begins });
     ctx.order(ServerAction::Stop { mode: StopMode::Immediate });
     true
 }
@@ -104,20 +105,26 @@ fn is_orphan(ctx: &DecisionContext<'_>) -> bool {
 pub(super) fn needs_removed_wal(ctx: &mut DecisionContext<'_>, standby: &Standby) -> bool {
     if standby.streaming {
         (ctx.memory.repair_attempts, ctx.memory.cannot_follow_since) = (0, None);
+        ctx.memory.clone_cause = None;
         return false;
     }
     let Some(begins) = leader_wal_begins(ctx) else { return false };
     let known = standby.end.map(|end| end.lsn).or(standby.received.max(standby.replayed));
     let Some(needs) = known.filter(|at| *at < begins) else { return false };
     if let Some(end) = standby.end {
-        ctx.because(Reason::WalRemoved { needs, begins });
         // A former primary that returns late may hold the only copy of its last commits.
         let diverged = relation(ctx.record(), end) != Relation::InLine;
-        replace_copy(ctx, diverged);
+        if let Some(from) = serving_leader(ctx).filter(|_| ctx.view.may_fetch_wal && !diverged) {
+            ctx.because(Reason::FetchingWal);
+            ctx.order(ServerAction::FetchWal { from });
+        } else {
+            explain_clone(ctx, Reason::WalRemoved { needs, begins });
+            replace_copy(ctx, diverged);
+        }
         return true;
     }
     // The WAL files may hold more than was replayed. Seal first, because sealing finds the end of the log.
-    ctx.because(Reason::WaitingForEndOfLog);
+    ctx.because(if ctx.view.may_fetch_wal { Reason::FetchingWal } else { Reason::WaitingForEndOfLog });
     if standby.upstream.is_some() {
         ctx.order(ServerAction::Seal { below: ctx.epoch() });
     }
@@ -152,12 +159,12 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
     let parted = agreement(ctx.record(), mine);
     if let Some((needs, begins)) = parted.zip(leader_wal_begins(ctx)).filter(|(needs, begins)| needs < begins)
     {
-        ctx.because(Reason::WalRemoved { needs, begins });
+        explain_clone(ctx, Reason::WalRemoved { needs, begins });
         replace_copy(ctx, true);
         return;
     }
     if ctx.memory.repair_attempts >= MAX_REPAIR_ATTEMPTS {
-        ctx.because(Reason::RewindFails { times: ctx.memory.repair_attempts });
+        explain_clone(ctx, Reason::RewindFails { times: ctx.memory.repair_attempts });
         replace_copy(ctx, true);
         return;
     }
@@ -167,6 +174,12 @@ pub(super) fn repair_diverged(ctx: &mut DecisionContext<'_>, mine: Position) {
     }
     ctx.memory.repair = Some((ctx.epoch(), Repair::Rewind));
     ctx.order(ServerAction::Stop { mode: StopMode::Fast });
+}
+
+/// Keeps the cause for the hours that the clone may take.
+fn explain_clone(ctx: &mut DecisionContext<'_>, cause: Reason) {
+    ctx.memory.clone_cause = Some(cause.clone());
+    ctx.because(cause);
 }
 
 /// Stops PostgreSQL, so that a clone can replace this copy.

@@ -72,9 +72,14 @@ pub(super) fn awaits_voters(
     end: Position,
 ) -> bool {
     let record = ctx.record();
+    let recorded = || record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
+    let is_reading = |voter: &MemberId| ctx.fresh_peers().any(|said| said.member == *voter && said.sealing);
+    if recorded().any(|voter| !votes.contains_key(voter) && is_reading(voter)) {
+        // The longest log takes longest to read. The driver ends a search that makes no progress.
+        ctx.memory.could_win_since = None;
+    }
     let since = *ctx.memory.could_win_since.get_or_insert(ctx.now);
-    let recorded = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
-    let patience = recorded
+    let patience = recorded()
         .filter(|voter| votes.get(voter).is_none_or(|vote| vote.position > end))
         .filter_map(|voter| patience_for(ctx, voter))
         .max();

@@ -38,7 +38,12 @@ pub(super) fn decide_as_standby(ctx: &mut DecisionContext<'_>) {
     match &view.postgres {
         Postgres::Primary(_) => {}
         Postgres::Unknown { why } => ctx.because(Reason::PostgresUnknown { why: why.clone() }),
-        Postgres::Busy { with } => ctx.because(Reason::PostgresBusy { with: with.clone() }),
+        Postgres::Busy { with } => {
+            ctx.because(Reason::PostgresBusy { with: with.clone() });
+            if let Some(cause) = ctx.memory.clone_cause.clone() {
+                ctx.because(cause);
+            }
+        }
         Postgres::Starting => {
             if ctx.memory.acting.take().is_some() {
                 // PostgreSQL was started as a primary for an epoch that has since ended.

@@ -40,13 +40,17 @@ pub(super) fn suspect_leader(ctx: &mut DecisionContext<'_>) -> Option<Reason> {
         if peer.refused {
             return Some(Reason::LeaderSilent { millis: millis(now.since(peer.heard_at)) });
         }
+        let leads = said.leads.is_some_and(|epoch| epoch >= record.epoch);
+        if leads && record.handover.is_some() {
+            // The leader writes its last checkpoints while it still serves. They do not count towards its stop.
+            ctx.memory.switchover_since = ctx.memory.switchover_since.max(Some(peer.heard_at));
+        }
         let excused =
             |since: Option<crate::types::Instant>| since.is_some_and(|at| now.since(at) < PROMOTION_TIMEOUT);
         let at_work = excused(ctx.memory.epoch_seen.map(|(_, at)| at))
             || (record.handover.is_some() && excused(ctx.memory.switchover_since))
             || upgrade::excuses_leader(ctx)
             || said.promotion_moved_at.is_some_and(|at| said.sent_at.since(at) < PROMOTION_TIMEOUT);
-        let leads = said.leads.is_some_and(|epoch| epoch >= record.epoch);
         if said.boot == leader.boot && current && (leads || at_work) {
             ctx.memory.leader_alive_at = ctx.memory.leader_alive_at.max(Some(peer.heard_at));
         }

@@ -24,7 +24,7 @@ use crate::decision::Reason;
 use crate::record::{Handover, Record, SwitchedOver};
 use crate::rules::Rule;
 use crate::types::{Lsn, MemberId, MemberName};
-use crate::view::{Gate, Postgres, Primary, RecordView, View};
+use crate::view::{Gate, Postgres, Primary, RecordView, View, Walsender};
 use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
@@ -35,8 +35,8 @@ use super::decoding::{has_all_slots, missing_slot};
 /// - If the leader has stopped but nobody takes over in time, the leader starts again in a new epoch.
 /// - If its pod is terminating, the leader instead stops after this time at the latest, and stays down.
 pub(super) const SWITCHOVER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a primary's clean stop waits for session proxies to finish their transactions. The standbys count
-/// this time towards `SWITCHOVER_TIMEOUT`, so it must stay well below that.
+/// How long a primary's clean stop waits for session proxies to finish their transactions. Standbys before
+/// revision 5 count this time towards `SWITCHOVER_TIMEOUT`, so it must stay well below that.
 pub const PROXY_QUIET_TIMEOUT: Duration = Duration::from_secs(2);
 const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 /// How long the other standbys hold back if a user has named the successor. By then the leader has started
@@ -44,6 +44,8 @@ const SWITCHOVER_BACKOFF: Duration = Duration::from_secs(30);
 pub(super) const ONLY_SUCCESSOR_DELAY: Duration = SWITCHOVER_TIMEOUT.saturating_add(Duration::from_secs(5));
 /// How many bytes the successor may lag when the shutdown begins. It receives the rest during the shutdown.
 const MAX_SUCCESSOR_LAG: u64 = 16 << 20;
+/// Under heavy load, a successor may lag by more bytes if they are no more than this much time.
+const MAX_SUCCESSOR_LAG_MILLIS: u64 = 2000;
 /// This is far above `MAX_SUCCESSOR_LAG`, so that the lag that checkpoints cause does not make them start over.
 const MAX_LAG_FOR_CHECKPOINTS: u64 = 512 << 20;
 
@@ -87,7 +89,17 @@ fn lag(primary: &Primary, member: &MemberId) -> Option<u64> {
 
 /// Whether a requested switchover waits because `member` has too much WAL left to receive or to replay.
 pub fn lags_for_switchover(primary: &Primary, member: &MemberId) -> bool {
-    lag(primary, member).is_some_and(|lag| lag > MAX_SUCCESSOR_LAG)
+    let is_recent = primary.walsenders.get(&member.incarnation).is_some_and(replays_recent_wal);
+    lag(primary, member).is_some_and(|lag| lag > allowed_lag(is_recent))
+}
+
+fn replays_recent_wal(sender: &Walsender) -> bool {
+    sender.replay_lag_millis.is_some_and(|millis| millis <= MAX_SUCCESSOR_LAG_MILLIS)
+}
+
+/// A burst of WAL is recent too, but takes longer to replay than to write. So the bytes stay limited.
+fn allowed_lag(is_recent: bool) -> u64 {
+    if is_recent { MAX_LAG_FOR_CHECKPOINTS } else { MAX_SUCCESSOR_LAG }
 }
 
 /// Chooses a successor among the standbys that have received nearly all WAL. Except in asynchronous mode, the
@@ -103,10 +115,12 @@ fn best_standby<'a>(
     let newest = ctx.record().current_electorate()?;
     let settings = &ctx.view.settings;
     let is_decided = ctx.view.terminating || ctx.record().handover.is_some();
-    let is_near = |at: Lsn| primary.flushed.0.saturating_sub(at.0) <= MAX_SUCCESSOR_LAG;
+    let is_near = |sender: &Walsender, at: Lsn| {
+        primary.flushed.0.saturating_sub(at.0) <= allowed_lag(replays_recent_wal(sender))
+    };
     let has_backlog = |member: &MemberId| {
-        let replayed = primary.walsenders.get(&member.incarnation).and_then(|sender| sender.replayed);
-        replayed.is_some_and(|at| !is_near(at))
+        let sender = primary.walsenders.get(&member.incarnation);
+        sender.is_some_and(|sender| sender.replayed.is_some_and(|at| !is_near(sender, at)))
     };
     let able = ctx.fresh_peers().filter(|said| {
         (newest.members.contains(&said.member) || ctx.record().has_lease())
@@ -119,10 +133,9 @@ fn best_standby<'a>(
             && ctx.may_lead(&said.member.name)
             && said.sealed_below <= ctx.epoch()
             && (is_decided || !has_backlog(&said.member))
-            && primary
-                .walsenders
-                .get(&said.member.incarnation)
-                .is_some_and(|sender| sender.streaming && sender.flushed.is_some_and(is_near))
+            && primary.walsenders.get(&said.member.incarnation).is_some_and(|sender| {
+                sender.streaming && sender.flushed.is_some_and(|at| is_near(sender, at))
+            })
     });
     able.min_by_key(|&said| {
         let (name, lacks_slot) = (&said.member.name, !has_all_slots(ctx.view, said));

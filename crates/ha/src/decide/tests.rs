@@ -6,6 +6,7 @@ mod catch_up;
 mod departure;
 mod fence_token;
 mod fixtures;
+mod large;
 mod lease;
 mod logical;
 mod passive;

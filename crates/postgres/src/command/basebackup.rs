@@ -18,6 +18,8 @@ use crate::command::stall::Sample;
 use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
+use crate::files::off_thread;
+use crate::files::volume::is_own_file_system;
 use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
 
 /// Multiplies the `patience` of [`fetch_clone`] until the first byte arrives. The source server first writes
@@ -69,7 +71,9 @@ pub async fn fetch_clone(
     let fresh = layout.unfinished_data();
     let leftover = fresh.clone();
     durable::run_off_thread(&fresh, move || durable::remove_tree(&leftover)).await?;
+    let flushes_at_once = is_own_file_system(layout);
     let program = PgProgram::new(binaries.program("pg_basebackup"))
+        .arg_if(flushes_at_once, "--no-sync")
         .option("--dbname", upstream.conninfo(incarnation, ConnectionPurpose::Clone, None))
         .option("--pgdata", &fresh)
         .arg("--wal-method=stream")
@@ -99,13 +103,16 @@ pub async fn fetch_clone(
             }
         })
         .await?;
+    if flushes_at_once {
+        off_thread::sync_file_system(fresh).await?;
+    }
     Ok(())
 }
 
 /// Renames a complete clone to the data directory.
 pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     let (fresh, target) = (layout.unfinished_data(), layout.data());
-    if crate::files::off_thread::exists(target.clone()).await {
+    if off_thread::exists(target.clone()).await {
         return Err(CloneError::Exists);
     }
     durable::run_off_thread(&fresh.clone(), move || {
@@ -114,6 +121,24 @@ pub async fn install_clone(layout: &Layout) -> Result<(), CloneError> {
     })
     .await?;
     Ok(())
+}
+
+/// Moves the tables of a data directory that is being given up to [`Layout::unfinished_data`], so that a backup can
+/// be restored over them. Does nothing if that has happened before.
+pub async fn keep_tables_for_restore(layout: &Layout) -> Result<(), DurableError> {
+    let (data, fresh) = (layout.data(), layout.unfinished_data());
+    durable::run_off_thread(&data.clone(), move || {
+        let version = data.join("PG_VERSION");
+        if !data.join("base").exists() || !version.exists() {
+            return Ok(());
+        }
+        durable::remove_tree(&fresh)?;
+        crate::files::layout::private_directory(&fresh)?;
+        let content = std::fs::read(&version).map_err(DurableError::at("read", &version))?;
+        durable::write(&fresh.join("PG_VERSION"), &content, 0o600)?;
+        durable::rename(&data.join("base"), &fresh.join("base"))
+    })
+    .await
 }
 
 /// Moves a data directory with diverged WAL aside before a clone replaces it. Returns false if there is no

@@ -44,6 +44,11 @@ impl Child {
         self.first_word() == Some("startup")
     }
 
+    /// The name of the WAL file that the startup process is replaying or waiting for.
+    pub(crate) fn replayed_file(&self) -> Option<&str> {
+        self.title.as_deref().filter(|_| self.recovers())?.split(' ').find(|word| word.len() == 24)
+    }
+
     fn first_word(&self) -> Option<&str> {
         let title = self.title.as_deref()?;
         title.rsplit_once(": ").map_or(title, |(_, words)| words).split(' ').next()

@@ -67,6 +67,11 @@ impl PgProgram {
         self.arg(name).arg(value)
     }
 
+    #[must_use]
+    pub(crate) fn arg_if(self, is_wanted: bool, arg: &str) -> Self {
+        if is_wanted { self.arg(arg) } else { self }
+    }
+
     /// Gives the program the same environment variables as a PostgreSQL server. Use this if those variables
     /// affect the program's result.
     #[must_use]

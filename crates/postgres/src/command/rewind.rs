@@ -20,7 +20,8 @@ use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
 use crate::files::durable_file::{DurableFile, DurableFileError};
 use crate::files::layout::Layout;
-use crate::files::tablespaces;
+use crate::files::volume::is_own_file_system;
+use crate::files::{off_thread, tablespaces};
 use crate::server::rejecting_standby::end_after;
 use crate::settings::SUPERUSER;
 use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
@@ -49,7 +50,8 @@ pub enum Rewound {
 pub enum RewindError {
     #[error("cannot write or remove the marker of a rewind")]
     Marker(#[from] DurableFileError),
-    /// Removing `standby.signal` or making `pg_tblspc` writable failed. Crash recovery needs both steps.
+    /// Removing `standby.signal` or making `pg_tblspc` writable failed. Crash recovery needs both steps. Or the
+    /// rewound files could not be flushed.
     #[error("cannot prepare the directory for a rewind")]
     Prepare(#[from] DurableError),
     /// `pg_rewind` failed, and may have changed the directory.
@@ -124,7 +126,9 @@ pub async fn rewind(
     // Progress is measured as the CPU time of `pg_rewind` and its children. The children include the
     // single-user server that runs crash recovery.
     let sample = |pid| Sample::of_program(pid, patience);
+    let flushes_at_once = is_own_file_system(layout);
     let ran = PgProgram::new(binaries.program("pg_rewind"))
+        .arg_if(flushes_at_once, "--no-sync")
         .option("--target-pgdata", layout.data())
         .option("--source-server", upstream.conninfo(incarnation, ConnectionPurpose::Rewind, Some(SUPERUSER)))
         .arg("--progress")
@@ -147,6 +151,9 @@ pub async fn rewind(
         }
         Err(failed) => Err(failed.into()),
         Ok(_) => {
+            if flushes_at_once {
+                off_thread::sync_file_system(layout.data()).await?;
+            }
             durable::run_file_work_in_order(&path, move || Ok(file.remove())).await??;
             Ok(found)
         }

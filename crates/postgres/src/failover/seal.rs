@@ -65,6 +65,16 @@ pub enum SealError {
     NotInRecovery,
 }
 
+/// How long this standby would need to recover if it were killed now, by the WAL since its redo point.
+pub async fn restart_cost(session: &Session) -> Result<Duration, SqlError> {
+    /// Replay with cold caches is rarely faster.
+    const REPLAYED_BYTES_PER_SECOND: u32 = 32 << 20;
+    const QUERY: &str =
+        "SELECT greatest(pg_last_wal_replay_lsn() - redo_lsn, 0)::int8 FROM pg_control_checkpoint()";
+    let bytes: i64 = session.value("read the WAL since the redo point", QUERY, &[]).await?;
+    Ok(Duration::from_secs(bytes.unsigned_abs()) / REPLAYED_BYTES_PER_SECOND)
+}
+
 /// Stops the stream: writes an empty `primary_conninfo`, reloads, and ends the walreceiver. Repeats this
 /// until both conditions in the documentation of this module hold.
 ///

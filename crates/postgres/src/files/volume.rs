@@ -31,6 +31,21 @@ impl VolumeSpace {
     }
 }
 
+/// Whether the volume is a whole file system. Only then does `syncfs` wait for no other pod's writes. The answer
+/// comes from the kernel's table of mounts, without touching the volume.
+pub fn is_own_file_system(layout: &Layout) -> bool {
+    fs::read_to_string("/proc/self/mountinfo").is_ok_and(|mounts| is_root_of_mount(&mounts, layout.volume()))
+}
+
+/// The fourth field is the directory that is mounted, and the fifth says where. A later mount hides an earlier one.
+fn is_root_of_mount(mounts: &str, path: &Path) -> bool {
+    let mut roots = mounts.lines().filter_map(|line| {
+        let mut fields = line.split(' ').skip(3);
+        fields.next().filter(|_| fields.next().map(Path::new) == Some(path))
+    });
+    roots.next_back() == Some("/")
+}
+
 pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {
     bytes_below(&layout.wal())
 }
@@ -92,5 +107,15 @@ mod tests {
         assert_eq!(VolumeUsage::of(&layout).await.unwrap(), VolumeUsage { data: 100, wal: 20, diverged: 3 });
         let space = VolumeSpace::of(volume.path()).unwrap();
         assert!(space.free > 0 && space.free <= space.size, "{space:?}");
+    }
+
+    #[test]
+    fn a_directory_of_the_node_is_no_file_system_of_its_own() {
+        let mounts = "30 1 0:40 / / rw - overlay overlay rw\n\
+            31 30 8:16 / /disk rw - ext4 /dev/sdb rw\n\
+            32 30 8:1 /var/volumes/pvc-1 /directory rw - ext4 /dev/sda1 rw\n";
+        let found =
+            ["/disk", "/directory", "/disk/below"].map(|path| is_root_of_mount(mounts, Path::new(path)));
+        assert_eq!(found, [true, false, false]);
     }
 }

@@ -24,6 +24,8 @@ pub struct WalsenderRow {
     pub flushed: Option<Lsn>,
     /// The last position that the standby has replayed; `None` if unknown.
     pub replayed: Option<Lsn>,
+    /// `replay_lag`; `None` if unknown, and while no WAL is written.
+    pub replay_lag_millis: Option<u64>,
 }
 
 impl WalsenderRow {
@@ -62,7 +64,7 @@ pub async fn walsenders(session: &Session) -> Result<Vec<WalsenderRow>, SqlError
     const WHAT: &str = "list the walsenders";
     const QUERY: &str = "\
 SELECT pid, usename::text, application_name, host(client_addr), state,
-       sent_lsn::text, flush_lsn::text, replay_lsn::text
+       sent_lsn::text, flush_lsn::text, replay_lsn::text, (extract(epoch FROM replay_lag) * 1000)::int8
   FROM pg_stat_replication WHERE application_name <> 'matriarch' ORDER BY pid";
     let mut found = Vec::new();
     for row in session.rows(WHAT, QUERY, &[]).await? {
@@ -75,6 +77,8 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
             sent: lsn_column(WHAT, &row, 5)?,
             flushed: lsn_column(WHAT, &row, 6)?,
             replayed: lsn_column(WHAT, &row, 7)?,
+            replay_lag_millis: column::<Option<i64>>(WHAT, &row, 8)?
+                .and_then(|millis| millis.try_into().ok()),
         });
     }
     Ok(found)
@@ -115,6 +119,7 @@ mod tests {
             sent: None,
             flushed: None,
             replayed: None,
+            replay_lag_millis: None,
         }
     }
 

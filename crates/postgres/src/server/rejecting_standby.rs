@@ -17,6 +17,7 @@ use crate::files::durable::run_in_order;
 use crate::files::layout::Layout;
 use crate::files::off_thread;
 use crate::server::{list_children, postmaster_pid, signal};
+use crate::wal::SegmentSize;
 
 /// Finds the end of WAL of a standby that does not stream. Returns `None` if the data directory is a base
 /// backup that has not recovered to a consistent state yet (I2).
@@ -77,6 +78,15 @@ async fn next_timeline(
 
 pub async fn has_walreceiver(layout: &Layout, cluster_name: &str) -> std::io::Result<bool> {
     Ok(list_children(layout, cluster_name).await?.iter().flatten().any(procfs::Child::looks_like_walreceiver))
+}
+
+/// The number of the segment that is being replayed. Always `None` with `update_process_title = off`.
+pub async fn replayed_segment(layout: &Layout, size: SegmentSize) -> std::io::Result<Option<u64>> {
+    let children = list_children(layout, "").await?.unwrap_or_default();
+    Ok(children
+        .iter()
+        .find_map(|child| size.parse_file_name(child.replayed_file()?))
+        .map(|(_, number)| number))
 }
 
 /// Whether a login waits for a lock on a system catalog. If the primary was lost while it held that lock, only

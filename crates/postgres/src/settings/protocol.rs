@@ -70,6 +70,7 @@ pub struct ServerTls {
 
 /// One member's values for the parameters on which the failover protocol relies.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 pub struct Protocol {
     pub major: Major,
     /// In a pod, this is always `*`.
@@ -95,6 +96,9 @@ pub struct Protocol {
     pub archive: ArchiveMode,
     /// Whether the agent puts this server's WAL into `pg_wal`, and wakes replay when there is more.
     pub is_fed: bool,
+    /// Whether old WAL files may be kept for reuse, if the user allows that. A promotion removes such spare files one
+    /// by one, and `pg_rewind` copies them.
+    pub recycles_wal: bool,
     pub archive_timeout_seconds: u64,
     /// Parameters that this standby must raise to its primary's values to replay WAL (see [`floors`], P19).
     pub floors: BTreeMap<String, u64>,
@@ -125,6 +129,7 @@ impl Protocol {
             has_outgoing_gate: false,
             archive: ArchiveMode::Off,
             is_fed: false,
+            recycles_wal: true,
             archive_timeout_seconds: 60,
             floors: BTreeMap::new(),
         }
@@ -229,6 +234,9 @@ impl Protocol {
         }
         if self.passive {
             lines.push(("hot_standby_feedback", fixed("off")));
+        }
+        if !self.recycles_wal {
+            lines.push(("wal_recycle", fixed("off")));
         }
         lines.extend(self.slot_failover_lines());
         lines.push(("primary_conninfo", self.primary_conninfo()));

@@ -15,6 +15,7 @@ pub struct UserParameters {
     preload: Vec<String>,
     retention: Option<WalRetention>,
     decodes: bool,
+    has_own_file_system: bool,
     images: ExtensionImages,
 }
 
@@ -73,6 +74,7 @@ impl UserParameters {
             preload,
             retention: None,
             decodes: false,
+            has_own_file_system: false,
             images: ExtensionImages::default(),
         })
     }
@@ -81,6 +83,12 @@ impl UserParameters {
     #[must_use]
     pub fn with_retention(self, retention: WalRetention) -> Self {
         Self { retention: Some(retention), ..self }
+    }
+
+    /// Lets a start after a crash flush the volume with one call, instead of one for each file.
+    #[must_use]
+    pub fn with_own_file_system(self) -> Self {
+        Self { has_own_file_system: true, ..self }
     }
 
     /// Keeps PostgreSQL's default list of output plugins, which includes `pgoutput`.
@@ -105,6 +113,9 @@ impl UserParameters {
             DEFAULTS.iter().map(|(k, v)| ((*k).to_owned(), (*v).to_owned())).collect();
         let retention = self.retention.iter().flat_map(|retention| retention.parameters());
         all.extend(retention.map(|(name, value)| (name.to_owned(), value)));
+        if self.has_own_file_system {
+            all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
+        }
         all.extend(self.parameters.clone());
         if !self.preload.is_empty() {
             all.insert("shared_preload_libraries".to_owned(), self.preload.join(","));

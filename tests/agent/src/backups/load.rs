@@ -11,8 +11,8 @@ use serde_json::json;
 use super::chain::Recreated;
 use super::fixture::{BackedUpCluster, PREFIX};
 use crate::crash_scenarios::remove_wal;
+use crate::faults::load::{diverge, execute, rare_checkpoints, write_wal};
 use crate::faults::rejoin::successes;
-use crate::load::{diverge, execute, rare_checkpoints, write_wal};
 use crate::member::LocalMember;
 use crate::pools::checks::{wait_for_writes, wait_until_current};
 use crate::test_cluster::{WAIT_TIMEOUT, until};
@@ -108,6 +108,8 @@ pub(super) async fn backup_is_restored_over_the_copy(cluster: &BackedUpCluster) 
     let same = Identity::of(standby.layout.data().join(&file), cluster)?;
     standby.kill();
     cluster.wait_for_roles("the leader is alone", "pg-0", None).await?;
+    // As under load, a record begins in the last segment before the gap.
+    write_wal(cluster.member("pg-0"), 10).await?;
     let lost = cluster.archive_all("pg-0").await?;
     remove_wal(cluster, "pg-0").await?;
     cluster.request_backup("second", "full");

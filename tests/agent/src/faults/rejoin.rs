@@ -11,7 +11,7 @@ use postgres::Session;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-use crate::load::execute;
+use crate::faults::load::execute;
 use crate::member::LocalMember;
 use crate::pools::checks::{holds, wait_for_writes, wait_until_current, wait_until_holds};
 use crate::suite::{NETWORK, on_new_cluster, trial, unless_hanging};

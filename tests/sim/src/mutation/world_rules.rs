@@ -70,6 +70,12 @@ pub struct WorldRules {
     pub act_without_session: bool,
     /// A member of an electorate keeps its old data until the new clone is complete (S6).
     pub keep_counted_copies: bool,
+    /// WAL from the archive is placed only while no seal forbids following the leader (I2).
+    pub fetch_only_unsealed: bool,
+    /// WAL from the archive makes the measured end of the log unknown (I2).
+    pub fetch_forgets_end: bool,
+    /// Only a member that no electorate names restores a backup (I4).
+    pub restore_only_unnamed: bool,
     /// A passive member streams under an application name that `synchronous_standby_names` never lists (§9).
     pub passive_name: bool,
     /// A shadow keeps its delay when its volume is nearly full (§9).
@@ -131,6 +137,9 @@ impl Default for WorldRules {
             keep_before_names: true,
             act_without_session: true,
             keep_counted_copies: true,
+            fetch_only_unsealed: true,
+            fetch_forgets_end: true,
+            restore_only_unnamed: true,
             passive_name: true,
             delay_when_full: true,
             list_all_slots: true,

@@ -58,6 +58,8 @@ impl SiteMember {
             promotion_moved_at: None,
             rewound_wal_end: None,
             checkpoints_pending: false,
+            sealing: false,
+            may_fetch_wal: false,
             role: Role::Regular,
             spool: None,
             held: false,

@@ -220,7 +220,7 @@ impl Pair {
                 standby.streaming = true;
                 primary.walsenders.insert(
                     target.view.member.incarnation,
-                    Walsender { streaming: true, flushed, replayed: flushed },
+                    Walsender { streaming: true, flushed, replayed: flushed, replay_lag_millis: None },
                 );
                 target.replay();
             }

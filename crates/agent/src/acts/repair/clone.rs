@@ -4,26 +4,27 @@
 //! room, the old directory stays until then. So if the leader is lost during the clone, this member can still
 //! start from the old directory. WAL that the leader may lack is set aside, never removed (§4 step 10).
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use anyhow::ensure;
 use api::Capability;
 use ha::{Boot, Bootstrap, MemberId, Promise, Record, Upstream};
 use postgres::command::basebackup::{
-    CloneError, SourceCheckpoint, fetch_clone, finish_interrupted_removal, install_clone, remove_replaced,
-    remove_replaced_tables, set_data_aside,
+    CloneError, SourceCheckpoint, fetch_clone, finish_interrupted_removal, install_clone,
+    keep_tables_for_restore, remove_replaced, remove_replaced_tables, set_data_aside,
 };
 use postgres::command::controldata;
 use postgres::files::off_thread;
 use postgres::files::volume::VolumeSpace;
 use postgres::wal::archiver;
 
-use super::clone_from_backup::find_source;
+use super::clone_from_backup::{CloneSource, find_source, is_in_electorate, leader_position};
+use super::futile_clones::{Circumstances, Futile};
 use crate::acts::context::Context;
 use crate::acts::major_upgrade::continuity;
 use crate::acts::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::acts::shadow;
+use crate::backups::reading::backup_files::measure;
 
 /// A clone fails after this long without progress. There is no total limit, because a clone may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -48,7 +49,8 @@ pub(crate) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     // database, `bootstrap` would say so, and the check above would have failed.
     remove_replaced(&context.server.layout).await?;
     shadow::discard_spool(context).await?;
-    fetch_copy(context, &record, from).await?;
+    let source = Box::pin(find_source(context, &record, from, 0)).await;
+    fetch_copy(context, &record, from, source.as_ref()).await?;
     let identifier = check_system_identifier(context, &record).await?;
     install_copy(context, &record, identifier).await
 }
@@ -62,17 +64,32 @@ pub(crate) async fn replace_by_clone(
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let mut record = ensure_replaceable(context, from).await?;
     finish_interrupted_removal(&context.server.layout).await?;
-    let has_room = free_percent(context).await? >= FREE_PERCENT_FOR_TWO_COPIES;
+    let mut has_room = free_percent(context).await? >= FREE_PERCENT_FOR_TWO_COPIES;
+    let old_tables = measure(context.server.layout.data().join("base")).await?;
+    let source = Box::pin(find_source(context, &record, from, old_tables)).await;
+    if source.as_ref().is_some_and(|source| source.comes_first(context)) {
+        // The search may have taken a while, and a member that an electorate names must keep its log.
+        record = ensure_replaceable(context, from).await?;
+        ensure!(!is_in_electorate(&record, &context.member()), "commits depend on this copy again");
+        mark_unusable(context).await?;
+        keep_tables_for_restore(&context.server.layout).await?;
+        has_room = false;
+    }
     if !has_room {
+        if source.is_none()
+            && let Err(futile @ Futile::TooSlow) = ensure_promising(context, from).await?
+        {
+            return Err(futile.into());
+        }
         remove_before_clone(context, &record, diverged).await?;
     }
-    match fetch_copy(context, &record, from).await {
-        Err(error) if has_room && lacks_space(&error) => {
+    match fetch_copy(context, &record, from, source.as_ref()).await {
+        Err(error) if has_room && (lacks_space(&error) || lacked_space_before(&error)) => {
             tracing::info!(%error, "the volume has no room for two copies: the older one is removed first");
             // The attempt may have taken hours, and the leader may have been lost meanwhile.
             record = ensure_replaceable(context, from).await?;
             remove_before_clone(context, &record, diverged).await?;
-            fetch_copy(context, &record, from).await?;
+            fetch_copy(context, &record, from, source.as_ref()).await?;
         }
         other => other?,
     }
@@ -129,16 +146,38 @@ fn lacks_space(error: &anyhow::Error) -> bool {
     error.downcast_ref().is_some_and(CloneError::lacks_space)
 }
 
+fn lacked_space_before(error: &anyhow::Error) -> bool {
+    matches!(error.downcast_ref(), Some(Futile::NoRoom { .. }))
+}
+
+/// Returns the circumstances in which a copy of the leader would begin now, unless they have been tried in vain.
+async fn ensure_promising(
+    context: &Context,
+    from: &Upstream,
+) -> anyhow::Result<Result<Circumstances, Futile>> {
+    let now = Circumstances {
+        room: VolumeSpace::measure(&context.server.layout).await?.free,
+        generation: context.settings()?.generation,
+        written: leader_position(context, from),
+        at: crate::clock::now(),
+    };
+    Ok(context.memory.clones.ensure_promising(now, &context.config.size_field()).map(|()| now))
+}
+
 async fn free_percent(context: &Context) -> anyhow::Result<u64> {
     let space = VolumeSpace::measure(&context.server.layout).await?;
     Ok(space.free.saturating_mul(100) / space.size.max(1))
 }
 
-/// Removes the data directory, or sets it aside if `diverged`. First marks it as unusable in the promise
-/// (`rewinding`), so that after a crash the member clones again instead of starting a half-removed directory.
-async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
+/// After a crash, the member then clones again instead of starting a half-removed directory.
+async fn mark_unusable(context: &Context) -> anyhow::Result<()> {
     shadow::ensure_not_held(context)?;
-    context.promise.update(|promise| promise.rewinding = true).await?;
+    context.promise.update(|promise| promise.rewinding = true).await.map(drop)
+}
+
+/// Removes the data directory, or sets it aside if `diverged`.
+async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
+    mark_unusable(context).await?;
     shadow::discard_spool(context).await?;
     if diverged {
         set_data_aside(&context.server.layout).await?;
@@ -152,16 +191,15 @@ async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::
 
 /// Copies a backup or the leader's data into a temporary directory. If one source fails, tries the other,
 /// unless the volume has no room for the leader's data.
-async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyhow::Result<()> {
-    let Some(source) = Box::pin(find_source(context, record, from)).await else {
-        return copy_leader(context, from).await;
-    };
-    // Try a preferred backup before the leader, but only once per agent process. Suppose that this member was
-    // cloned from the backup and now needs another clone. Then the member probably could not catch up from
-    // the backup. So this time, try the leader first.
-    if source.is_preferred && !context.backups.archiving.has_tried_backup_clone.swap(true, Ordering::Relaxed)
-    {
-        return if source.try_fetch(context, record, from).await? {
+async fn fetch_copy(
+    context: &Context,
+    record: &Record,
+    from: &Upstream,
+    source: Option<&CloneSource>,
+) -> anyhow::Result<()> {
+    let Some(source) = source else { return copy_leader(context, from).await };
+    if source.comes_first(context) {
+        return if source.try_fetch(context, record).await? {
             Ok(())
         } else {
             copy_leader(context, from).await
@@ -169,11 +207,14 @@ async fn fetch_copy(context: &Context, record: &Record, from: &Upstream) -> anyh
     }
     let Err(error) = copy_leader(context, from).await else { return Ok(()) };
     tracing::warn!(error = format!("{error:#}"), "cannot clone the leader");
-    if !lacks_space(&error) && source.try_fetch(context, record, from).await? { Ok(()) } else { Err(error) }
+    if !lacks_space(&error) && source.try_fetch(context, record).await? { Ok(()) } else { Err(error) }
 }
 
 async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     let (binaries, upstream) = (context.server.binaries()?, context.upstream(from)?);
+    // An interrupted copy must not count as used space.
+    remove_unfinished(&context.server.layout).await?;
+    let circumstances = ensure_promising(context, from).await??;
     let incarnation = context.promise.get().incarnation;
     let note = |done, total| context.act_progress.note("cloning", done, total);
     note(0, None);
@@ -190,7 +231,9 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
             note(progress.copied, Some(progress.total));
         },
     );
-    copied.await?;
+    let copied = copied.await;
+    context.memory.clones.note(circumstances, &copied);
+    copied?;
     if context.backups.archiving.is_installed() {
         // `pg_basebackup` marks every received segment as archived, but the archive may still lack some.
         let data = context.server.layout.unfinished_data();

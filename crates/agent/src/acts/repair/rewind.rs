@@ -18,6 +18,8 @@ use anyhow::{Context as _, ensure};
 use ha::{Record, Upstream};
 use postgres::command::rewind::{RewindError, Rewound};
 use postgres::command::{self, CopyProgress};
+use postgres::files::off_thread;
+use postgres::files::volume::wal_bytes;
 use postgres::{Binaries, wal::diverged_wal};
 
 use super::fork_point::fork_point;
@@ -43,7 +45,11 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
     let upstream = context.upstream(from)?;
     let note = |done, total| context.act_progress.note("rewinding", done, total);
     note(0, None);
-    let progress = |seen: CopyProgress| note(seen.copied, Some(seen.total));
+    let mut copied = 0;
+    let progress = |seen: CopyProgress| {
+        copied = seen.total;
+        note(seen.copied, Some(seen.total));
+    };
     let layout = &context.server.layout;
     let found =
         match command::rewind::rewind(&binaries, layout, &upstream, incarnation, STALL_TIMEOUT, progress)
@@ -56,7 +62,12 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
             other => other?,
         };
     match found {
-        Rewound::From { diverged } => tracing::info!(?diverged, "rewound"),
+        Rewound::From { diverged } => {
+            // `pg_rewind` copies all of the leader's `pg_wal`.
+            let layout = layout.clone();
+            let wal_bytes = off_thread::run(move || wal_bytes(&layout)).await.unwrap_or(0).min(copied);
+            tracing::info!(?diverged, wal_bytes, other_bytes = copied - wal_bytes, "rewound");
+        }
         Rewound::NotRequired => tracing::info!("no rewind was needed"),
     }
     // The directory must start as a standby, whatever files were copied from the source.

@@ -7,9 +7,9 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use ha::{Epoch, Position};
+use ha::{Epoch, MAX_SEAL_PATIENCE, Position};
 use postgres::command::waldump::WalReader;
-use postgres::failover::seal::{SealError, find_end_of_wal, stop_receiving};
+use postgres::failover::seal::{SealError, find_end_of_wal, restart_cost, stop_receiving};
 use postgres::replication::conflicts::Suspects;
 use postgres::server::replication_connection::ReplicationConnection;
 use postgres::settings::GateState;
@@ -20,8 +20,8 @@ use crate::acts::promises::promise_seal;
 use crate::server::faults::wal::verify_end;
 use crate::server::stopped_server;
 
-/// If the stream takes longer than this to stop, PostgreSQL is restarted. A replay conflict can keep the
-/// stream alive (P13).
+/// If the stream takes longer than this to stop, and longer than a restart would, PostgreSQL is restarted. A
+/// replay conflict or a slow WAL record can keep the stream alive (P13).
 const STREAM_STOP_TIMEOUT: Duration = Duration::from_secs(2);
 /// If a login takes longer than this, the agent looks whether it waits for a lock.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
@@ -99,9 +99,21 @@ async fn stop_stream(context: &Context) -> anyhow::Result<()> {
     let session = context.server.session().await?;
     let names = context.server.facts.get().names;
     let settings = context.configuration(None, &names, GateState::Open)?;
-    match stop_receiving(&context.server.layout, &session, &settings, suspects(context), STREAM_STOP_TIMEOUT)
-        .await
-    {
+    let stop =
+        |timeout| stop_receiving(&context.server.layout, &session, &settings, suspects(context), timeout);
+    let mut stopped = stop(STREAM_STOP_TIMEOUT).await;
+    if let Err(SealError::Stuck { .. }) = stopped {
+        let patience =
+            restart_cost(&session).await?.min(MAX_SEAL_PATIENCE).saturating_sub(STREAM_STOP_TIMEOUT);
+        if !patience.is_zero() {
+            tracing::info!(
+                ?patience,
+                "replay is busy with one record, and a restart would take longer than waiting"
+            );
+            stopped = stop(patience).await;
+        }
+    }
+    match stopped {
         Err(SealError::NotInRecovery) => {
             anyhow::bail!("a running primary must be stopped before it joins an election")
         }

@@ -18,7 +18,7 @@ pub(crate) struct SharedSite {
     pub(super) duties: watch::Sender<Duties>,
     pub(super) measurements: watch::Sender<Measurements>,
     /// This lock is held while WAL is added to `pg_wal`, and while its end is measured or relied on.
-    pub(super) wal: Arc<Mutex<()>>,
+    pub(in crate::acts) wal: Arc<Mutex<()>>,
     /// This lock is held while a backup is restored, and while a staged copy is installed or removed.
     pub(super) restoring: Mutex<()>,
     pub(super) staging_progress: ActProgress,

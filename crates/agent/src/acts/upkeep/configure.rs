@@ -33,6 +33,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let retention = context.server.retention();
     let timeouts = context.replication_timeouts();
     let is_fed = context.is_fed();
+    let recycles_wal = context.recycles_wal();
     let site_archive_timeout = context.site_archive_timeout();
     context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
@@ -79,6 +80,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
             logical_mode,
             timeouts,
             is_fed,
+            recycles_wal,
             site_archive_timeout,
         });
     });

@@ -77,7 +77,12 @@ mod tests {
     /// A primary at position 1000 that waits for `acks` of the first two standbys.
     fn primary(acks: u32, standbys: &[u64]) -> Postgres {
         let Postgres::Primary(mut primary) = fixtures::primary(Gate::Open) else { unreachable!() };
-        let sender = |at: &u64| Walsender { streaming: true, flushed: Some(Lsn(*at)), replayed: None };
+        let sender = |at: &u64| Walsender {
+            streaming: true,
+            flushed: Some(Lsn(*at)),
+            replayed: None,
+            replay_lag_millis: None,
+        };
         let members = [Incarnation(1), Incarnation(2)].into();
         primary.names = if acks == 0 { Names::Alone } else { Names::Quorum { members, acks } };
         primary.walsenders = (1..).map(Incarnation).zip(standbys.iter().map(sender)).collect();

@@ -76,6 +76,8 @@ pub(super) fn view(n: u64, record: Record, postgres: Postgres) -> View {
         rewound_wal_end: None,
         upgrade: crate::UpgradeView::default(),
         checkpoints_pending: false,
+        sealing: false,
+        may_fetch_wal: false,
         volume: crate::VolumeView { was_proven: true, ..crate::VolumeView::default() },
         role: Role::Regular,
         spool: None,
@@ -100,6 +102,7 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         promotes: None,
         promotion_moved_at: None,
         backlog: false,
+        sealing: false,
         timeline: Some(Timeline(1)),
         sealed_below: Epoch(0),
         report: None,
@@ -158,7 +161,12 @@ pub(super) fn upstream(n: u64, epoch: u64) -> Upstream {
 }
 
 pub(super) fn primary(names: &[u64], flushed: &[(u64, u64)], gate: Gate) -> Primary {
-    let sender = |at: u64| Walsender { streaming: true, flushed: Some(Lsn(at)), replayed: None };
+    let sender = |at: u64| Walsender {
+        streaming: true,
+        flushed: Some(Lsn(at)),
+        replayed: None,
+        replay_lag_millis: None,
+    };
     Primary {
         timeline: Timeline(1),
         control_timeline: Timeline(1),

@@ -8,7 +8,6 @@ use api::Repository;
 use backup::PgBackRest;
 use ha::Lsn;
 use postgres::command::controldata;
-use postgres::files::durable;
 use postgres::files::off_thread;
 use postgres::wal::{SegmentSize, fed_files};
 use tokio::task::spawn_blocking;
@@ -90,12 +89,7 @@ impl Download<'_> {
     async fn copy_files(&self) -> anyhow::Result<()> {
         let backup = &self.chosen.backup;
         let directory = self.directory().await?;
-        let into = self.into.clone();
-        let copy = if spawn_blocking(move || prepare_reuse(&into)).await?? {
-            BackupCopy::over(self.into.clone(), &backup.info, WHAT, self.progress).await?
-        } else {
-            BackupCopy::begin(self.into.clone(), &backup.info, WHAT, self.progress).await?
-        };
+        let copy = BackupCopy::begin(self.into.clone(), &backup.info, WHAT, self.progress).await?;
         unless_silent(&directory, Some(&self.into), copy.run(&directory, backup.end.timeline.0, None)).await
     }
 
@@ -159,18 +153,6 @@ impl Download<'_> {
             }
         }
     }
-}
-
-/// Returns whether pgBackRest can restore over the files in `directory`.
-#[allow(clippy::disallowed_methods, reason = "on another thread")]
-fn prepare_reuse(directory: &Path) -> anyhow::Result<bool> {
-    let is_usable =
-        directory.join("PG_VERSION").try_exists()? || directory.join("backup.manifest").try_exists()?;
-    if is_usable {
-        durable::remove(&directory.join("postmaster.pid"))?;
-        durable::remove_tree(&directory.join("pg_wal"))?;
-    }
-    Ok(is_usable)
 }
 
 #[allow(clippy::disallowed_methods, reason = "on another thread")]

@@ -38,16 +38,17 @@ pub(crate) fn trials() -> Vec<Trial> {
 /// Both standbys need longer for one record than an idle database would be given.
 async fn election_waits_for_a_slow_record(cluster: &TestCluster) -> Result<()> {
     const STALL: Duration = Duration::from_secs(6);
+    const BOTH_VOTE: &str = "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'";
     cluster.change_settings(&json!({"postgres": {"parameters": rare_checkpoints()}}));
     cluster.start_both().await?;
     cluster.member("pg-2").start();
     let (leader, standbys) = cluster.members.split_first().context("no members")?;
-    write_wal(leader, 512).await?;
+    wait_until_holds(leader, BOTH_VOTE).await?;
+    write_wal(leader, 1024).await?;
     for standby in standbys {
         wait_until_current(cluster, standby).await?;
     }
-    wait_until_holds(leader, "SELECT count(*) = 2 FROM pg_stat_replication WHERE sync_state = 'quorum'")
-        .await?;
+    wait_until_holds(leader, BOTH_VOTE).await?;
     let replayers: Vec<_> =
         standbys.iter().filter_map(|it| it.process(": startup").and_then(Pid::from_raw)).collect();
     ensure!(replayers.len() == 2);
@@ -55,10 +56,14 @@ async fn election_waits_for_a_slow_record(cluster: &TestCluster) -> Result<()> {
     let epoch = cluster.record().context("no record")?.epoch;
     leader.signal_postgres(Signal::KILL);
     tokio::time::sleep(STALL).await;
+    let explained = until("the status names the slow record", || {
+        let status = cluster.status().to_string();
+        status.contains("slow WAL record").then_some(()).ok_or(status)
+    })
+    .await;
     ensure!(cluster.record().is_some_and(|it| it.epoch == epoch), "the crashed leader has not waited");
-    let status = cluster.status().to_string();
     replayers.iter().try_for_each(|pid| kill_process(*pid, Signal::CONT)).context("a standby was killed")?;
-    ensure!(status.contains("replay"), "the status does not say what is awaited: {status}");
+    explained?;
     until("a new leader", || cluster.status_from("pg-1").or(cluster.status_from("pg-2")).map(drop)).await?;
     wait_for_writes(cluster).await?;
     for standby in standbys {
@@ -94,6 +99,7 @@ async fn only_a_primary_with_all_members_keeps_spare_wal(cluster: &TestCluster) 
 
     write_wal(first, 64).await?;
     wait_until_current(cluster, second).await?;
+    cluster.wait_for_roles("the standby votes", "pg-0", Some("pg-1")).await?;
     diverge(first).await?;
     cluster.wait_for_roles("the failover", "pg-1", None).await?;
     // As if the slot had been advanced just before the failover, so that the next checkpoint frees files.
@@ -113,7 +119,9 @@ async fn only_a_primary_with_all_members_keeps_spare_wal(cluster: &TestCluster) 
     execute(second, "CHECKPOINT").await?;
     ensure!(holds(second, HAS_SPARE_WAL).await?, "the new primary does not recycle");
     cluster.change_settings(&json!({"handoverAway": ["pg-1"]}));
-    cluster.wait_for_roles("the switchover", "pg-0", Some("pg-1")).await?;
+    until("the switchover", || cluster.status_from("pg-0").map(drop)).await?;
+    cluster.change_settings(&json!({"handoverAway": []}));
+    cluster.wait_for_roles("the former leader follows", "pg-0", Some("pg-1")).await?;
     wait_until_current(cluster, second).await?;
     ensure!(!holds(second, HAS_SPARE_WAL).await?, "the former primary has spare files");
     Ok(())
@@ -126,6 +134,8 @@ async fn former_primary_recovers_once(cluster: &TestCluster) -> Result<()> {
     let former = cluster.member("pg-0");
     write_wal(former, 400).await?;
     wait_until_current(cluster, cluster.member("pg-1")).await?;
+    // A standby that falls behind the burst leaves the electorate for a moment.
+    cluster.wait_for_roles("the standby votes", "pg-0", Some("pg-1")).await?;
     diverge(former).await?;
     cluster.wait_for_roles("the failover", "pg-1", None).await?;
     let before = former.log(true).len();
