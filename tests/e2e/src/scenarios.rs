@@ -383,6 +383,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::change_sort_order(world)).needing("image=collation").side_by_side(),
     scenario!(long "restore-outages", "minutes without the store and without its name, while copying and replaying", rig: true,
         |world| backup::restore_through_outages(world)).side_by_side(),
+    scenario!(long "backup-slow-disk", "a backup of many dirty pages on a slow disk: no failover, and commits go on", rig: true,
+        |world| backup::back_up_slow_disk(world)),
     scenario!(long "restore-slow-drill", "a drill that takes five minutes through a slow store", rig: true,
         |world| backup::drill_slowly(world)).side_by_side(),
     scenario!(long "backup-targets", "restored to a position, a transaction, a restore point, and a backup's end", rig: true,

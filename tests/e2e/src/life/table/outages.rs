@@ -37,6 +37,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         run: |life, dice| Box::pin(hang_volume(life, dice)),
     },
     Entry {
+        name: "volume-slows",
+        kind: EntryKind::Fault,
+        may_be_drawn: |_| true,
+        allows: &[],
+        shows: &[],
+        run: |life, dice| Box::pin(slow_down_volume(life, dice)),
+    },
+    Entry {
         name: "store-refuses",
         kind: EntryKind::Fault,
         may_be_drawn: |_| true,
@@ -123,25 +131,49 @@ async fn hurt_node(life: &Life<'_>, mut dice: Dice, supply: Supply) -> Result<Ef
     hold(life, dice, [4, 12, 35], life.world.get(&kubelet)).await
 }
 
-async fn hang_volume(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
+/// Applies `hinder` to the volume of the leader or of any member.
+async fn hinder_volume(
+    life: &Life<'_>,
+    dice: &mut Dice,
+    hinder: impl AsyncFn(MemberDisk) -> Result<()>,
+) -> Result<Result<Victim, Effect>> {
     let seen = life.snapshot().await?;
     let any = dice.pick(seen.pods().filter(|pod| pod.container.is_some()));
     let member = seen.leader_pod().ok().filter(|_| dice.one_in(2)).or(any);
-    let hang = async {
+    let hindering = async {
         let victim = Victim::of(&life.cluster(), member.context("no member runs")?)?;
         faults::pin_claim(life.world, &victim).await?;
-        MemberDisk::of(life.world, &victim).await?.hang(life.world).await?;
+        hinder(MemberDisk::of(life.world, &victim).await?).await?;
         anyhow::Ok(victim)
     };
     // The round's operation may just have removed the member or its volume.
-    let victim = match Box::pin(hang).await {
+    Ok(Box::pin(hindering).await.map_err(|error| Effect::Missed(format!("{error:#}"))))
+}
+
+async fn hang_volume(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
+    let victim = match hinder_volume(life, &mut dice, async |disk| disk.hang(life.world).await).await? {
         Ok(victim) => victim,
-        Err(error) => return Ok(Effect::Missed(format!("{error:#}"))),
+        Err(missed) => return Ok(missed),
     };
     life.say(format!("the volume of {} hangs", victim.pod));
     let write = exec(life.world, &victim.namespace, &victim.pod, &["chmod", "u+r", paths::PGDATA]);
     // One time ends before `failover.volumeTimeout`, one about then, and one after the failover.
     hold(life, dice, [6, 21, 30], write).await
+}
+
+async fn slow_down_volume(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
+    const MIB_PER_SECOND: u32 = 4;
+    /// Takes five seconds at that rate. The file has no name, so nothing is left.
+    const WRITE: &str =
+        r#"exec 3>"$0/../slow"; rm "$0/../slow"; dd if=/dev/zero of=/dev/fd/3 bs=1M count=20 oflag=dsync"#;
+    let slow_down = async |disk: MemberDisk| disk.slow_down(life.world, MIB_PER_SECOND).await;
+    let victim = match hinder_volume(life, &mut dice, slow_down).await? {
+        Ok(victim) => victim,
+        Err(missed) => return Ok(missed),
+    };
+    life.say(format!("the volume of {} is slow", victim.pod));
+    let write = exec(life.world, &victim.namespace, &victim.pod, &["sh", "-c", WRITE, paths::PGDATA]);
+    hold(life, dice, [15, 30, 45], write).await
 }
 
 /// Blocks one store, or sometimes all.

@@ -58,6 +58,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         shows: &[Sign::Milestone],
         run: |life, dice| Box::pin(write_burst(life, dice)),
     },
+    Entry {
+        name: "steady-load",
+        kind: EntryKind::Operation,
+        may_be_drawn: |_| true,
+        allows: &[],
+        shows: &[Sign::Milestone],
+        run: |life, dice| Box::pin(write_steadily(life, dice)),
+    },
 ];
 
 async fn switch_over(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
@@ -116,5 +124,26 @@ async fn write_burst(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
         life.until("a primary takes the burst", write).await?;
         life.reach_milestone();
     }
+    Ok(Effect::Taken)
+}
+
+/// Writes about 2 MB of WAL a second, and keeps 16 MB of pages dirty. A failover does not end the load.
+async fn write_steadily(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
+    const CREATE: &str = "CREATE TABLE IF NOT EXISTS steady WITH (fillfactor = 50) AS \
+        SELECT k, repeat('x', 992) AS v FROM generate_series(1, 6000) k";
+    const FIVE_SECONDS: &str = "DO $$ BEGIN FOR step IN 0..49 LOOP \
+        UPDATE steady SET v = repeat(md5(random()::text), 31) WHERE k % 30 = step % 30; \
+        COMMIT; PERFORM pg_sleep(0.1); END LOOP; END $$";
+    for _ in 0..6 + dice.below(5) {
+        // The other entry of the round may have gone back to a time without the table.
+        let write = async || {
+            sql(life.world, &life.cluster(), CREATE).await?;
+            sql(life.world, &life.cluster(), FIVE_SECONDS).await.map(Ok)
+        };
+        life.until("a primary takes the load", write).await?;
+        life.reach_milestone();
+    }
+    let drop = async || sql(life.world, &life.cluster(), "DROP TABLE IF EXISTS steady").await.map(Ok);
+    life.until("the load's table is dropped", drop).await?;
     Ok(Effect::Taken)
 }

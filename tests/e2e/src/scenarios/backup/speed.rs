@@ -181,8 +181,15 @@ async fn request_backup(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
 async fn back_up_by_hand(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let program = format!("{}/pgbackrest", paths::PGBACKREST);
     let configuration = format!("--config={}/pgbackrest/backup-main/pgbackrest.conf", paths::TLS);
-    let command =
-        [&program, &configuration, "--stanza=postgres", "--type=full", "--no-expire-auto", "backup"];
+    let command = [
+        &program,
+        &configuration,
+        "--stanza=postgres",
+        "--type=full",
+        "--no-expire-auto",
+        "--start-fast",
+        "backup",
+    ];
     run_in_member(world, cluster, &command).await.map(drop)
 }
 
