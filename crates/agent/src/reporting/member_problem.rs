@@ -257,8 +257,8 @@ mod tests {
         let text = problem.observe(symptoms_of(&why, &removed(3)), seconds(10)).expect("it has lasted").text;
         assert_eq!(
             text,
-            "does not follow the leader pg-0 yet; the leader no longer has the WAL that this member needs, so it is \
-             cloned anew"
+            "does not follow the leader pg-0 yet; the leader no longer has the WAL that this member needs, and no \
+             archive delivers it, so it is cloned anew"
         );
         assert_eq!(problem.observe(symptoms_of(&Readiness::Ready, &Decision::default()), seconds(11)), None);
         assert_eq!(problem.observe(symptoms_of(&why, &removed(3)), seconds(12)), None, "it begins anew");
