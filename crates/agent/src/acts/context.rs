@@ -216,9 +216,11 @@ impl Context {
 
     /// Spare WAL files are harmless on a member that is never promoted, and on a primary that nobody will rewind to.
     pub(crate) fn recycles_wal(&self) -> bool {
+        let electable = self.settings().map(|it| it.members.values().filter(|plan| plan.electable).count());
+        let streaming = self.server.facts.get().streaming_members;
         self.config.is_passive()
             || self.promise.get().bootstrap == Bootstrap::Unrecorded
-            || self.server.facts.get().has_had_all_members
+            || streaming.zip(electable.ok()).is_some_and(|(standbys, members)| standbys + 1 >= members)
     }
 
     pub(crate) fn site_archive_timeout(&self) -> Option<Duration> {

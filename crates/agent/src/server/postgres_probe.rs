@@ -254,7 +254,10 @@ async fn probe_running_server(
                 }
             }
             let wal_begins = wal.find(server, seen.flushed).await;
-            Postgres::Primary(Box::new(ha::Primary { wal_begins, ..primary(server, &seen) }))
+            let primary = ha::Primary { wal_begins, ..primary(server, &seen) };
+            let streaming = primary.walsenders.values().filter(|sender| sender.streaming).count();
+            server.facts.update(|facts| facts.streaming_members = (facts.run == run).then_some(streaming));
+            Postgres::Primary(Box::new(primary))
         }
     }
 }

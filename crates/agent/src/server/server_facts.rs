@@ -78,8 +78,8 @@ pub(crate) struct ServerFacts {
     pub(crate) provisioned: bool,
     /// Members whose slot and role were created or found in this run.
     pub(crate) prepared: BTreeSet<Incarnation>,
-    /// Every member with a slot has used it at one time since this server became a primary.
-    pub(crate) has_had_all_members: bool,
+    /// How many members stream from this server, if it is a primary.
+    pub(crate) streaming_members: Option<usize>,
     /// The WAL archive has failed to continue this standby's log since it last streamed.
     pub(crate) is_beyond_archive: bool,
     /// The end of the last segment that this run has got from the WAL archive.
@@ -144,7 +144,7 @@ impl ServerFacts {
             fence_xid: None,
             provisioned: false,
             prepared: BTreeSet::new(),
-            has_had_all_members: false,
+            streaming_members: None,
             is_beyond_archive: false,
             fed_until: None,
             idle_slots: BTreeSet::new(),

@@ -53,8 +53,6 @@ pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     if !is_standby {
         ensure_member_group(&session).await?;
         restore_member_rights(&session).await?;
-        let are_all_back = slots(&session).await?.iter().all(|slot| slot.active);
-        context.server.facts.update(|facts| facts.has_had_all_members |= are_all_back);
     }
     outcome
 }
