@@ -426,9 +426,9 @@ impl World {
                 }
             }
             ServerAction::FetchWal { from } => {
-                if agent.doing.remove(&short) {
-                    self.place_fetched_wal(m, from);
-                }
+                // As in the agent, file work goes on when its act is cancelled.
+                agent.doing.remove(&short);
+                self.place_fetched_wal(m, from);
             }
             ServerAction::Receive { from } => {
                 agent.doing.remove(&short);
@@ -486,6 +486,11 @@ impl World {
         let boot = member.boot();
         if let Some(led) = member.promise.led.as_mut().filter(|led| ended && Some(led.boot) == boot) {
             led.stopped = true;
+        }
+        let late_fetch =
+            member.standby_mut().and_then(|it| it.late_fetch.take_if(|from| from.epoch.0 < below));
+        if let Some(from) = late_fetch {
+            self.place_fetched_wal(m, &from);
         }
         self.on_seal(m);
         let Some(member) = self.members.get(m) else { return };

@@ -33,6 +33,9 @@ impl World {
         if let Some(known) = member.known_record().cloned() {
             member.keep_record(&known);
         }
+        if let Some(standby) = member.standby_mut() {
+            standby.late_fetch = Some(from.clone());
+        }
         true
     }
 
@@ -43,11 +46,11 @@ impl World {
         let source = self.members.iter().find(|it| it.id() == from.member).and_then(|it| it.data.as_ref());
         let archived = source.map(|data| data.wal.clone()).filter(|_| !has_gap);
         let Some(member) = self.members.get_mut(m) else { return };
-        let is_sealed = member.promise.sealed_below > from.epoch && rules.fetch_only_unsealed;
+        let is_sealed = member.promise.sealed_below > from.epoch;
         let is_idle = |standby: &crate::member::StandbyState| {
             standby.upstream.is_none() && standby.conn.is_none() && standby.promoting.is_none()
         };
-        if is_sealed || !member.standby().is_some_and(is_idle) {
+        if (is_sealed && rules.fetch_only_unsealed) || !member.standby().is_some_and(is_idle) {
             return;
         }
         let can_write = member.can_write(now);
@@ -67,7 +70,21 @@ impl World {
             standby.upstreams += 1;
             self.measure_end_of_log(m);
         }
+        if is_sealed && fed > end {
+            self.report_violation(format!("I2: the log of pg-{m} grows although it is sealed"));
+        }
         self.say(|| format!("pg-{m} has WAL up to {fed} from the archive"));
+    }
+
+    /// Checks that a voter still has the leader's WAL that it may have acknowledged (I4).
+    pub(crate) fn judge_restored(&mut self, m: usize, of_leader: &Data, new: &Data) {
+        let Some((member, old)) = self.members.get(m).and_then(|it| Some((it, it.data.as_ref()?))) else {
+            return;
+        };
+        let votes = self.api.record.electorates.iter().any(|it| it.members.contains(&member.id()));
+        if votes && new.wal.end() < old.wal.common(&of_leader.wal) {
+            self.report_violation(format!("I4: pg-{m} is in an electorate, and has restored a shorter log"));
+        }
     }
 
     /// Shortens a new clone to what a backup would have given, if the member restores one.

@@ -36,7 +36,9 @@ impl World {
         }
         let mut clone = (!rewinds).then(|| source.clone().cloned());
         if let Some(clone) = &mut clone {
+            let whole = clone.clone();
             self.restore_instead(m, clone);
+            self.judge_restored(m, &whole, clone);
         }
         let Some(member) = self.members.get_mut(m) else { return };
         if member.pod.as_ref().is_some_and(|pod| pod.major != source.major) {

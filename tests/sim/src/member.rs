@@ -90,6 +90,8 @@ pub struct StandbyState {
     pub stall: Option<(u64, usize)>,
     /// The archive has failed to continue the log in this run of PostgreSQL.
     pub is_beyond_archive: bool,
+    /// The leader of the last fetch. A transfer outlives its act, so one more file arrives after the next seal.
+    pub late_fetch: Option<Upstream>,
 }
 
 impl StandbyState {

@@ -107,13 +107,16 @@ impl Mutation {
         }),
         safety("fetch-after-seal", "a sealed standby still adds WAL from the archive (I2)", |_, w| {
             w.fetch_only_unsealed = false;
-        }),
+        })
+        .focused(&["disk"]),
         safety("fetch-keeps-end", "WAL from the archive does not count in a standby's position (I2)", |_, w| {
             w.fetch_forgets_end = false;
         }),
         safety("voter-restores", "a member of an electorate restores a backup (I4)", |_, w| {
             w.restore_only_unnamed = false;
-        }),
+        })
+        .needing(Feature::Volumes)
+        .focused(&["volumes"]),
         safety("seal-in-memory", "a seal does not survive a restart (I3)", |_, w| w.seal_durable = false),
         safety(
             "end-from-a-hint",
