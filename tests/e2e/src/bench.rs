@@ -47,7 +47,8 @@ use serde_json::Value;
 use crate::faults::Fault;
 use crate::wait;
 use crate::world::E2eWorld;
-use load::BackgroundLoad;
+pub(crate) use busy::CREATE as CREATE_BUSY_TABLES;
+pub(crate) use load::BackgroundLoad;
 use peer::Peer;
 
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);

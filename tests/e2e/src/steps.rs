@@ -27,6 +27,16 @@ pub(crate) async fn sql_on(
     Ok(exec(world, &cluster.namespace, pod, &command).await?.trim().to_owned())
 }
 
+/// The most memory that the agent of this member has had resident.
+pub(crate) async fn peak_of_agent_kib(world: &E2eWorld, namespace: &str, pod: &str) -> Result<u64> {
+    // Only the arguments identify the agent: its process is named `exe`, and `matriarch-agent` is the supervisor.
+    let peaks = r#"for p in /proc/[0-9]*; do
+        [ "$(tr '\0' ' ' < $p/cmdline)" = 'matriarch-agent run ' ] && grep VmHWM $p/status
+    done 2>/dev/null; true"#;
+    let peaks = exec(world, namespace, pod, &["sh", "-c", peaks]).await?;
+    peaks.split_whitespace().filter_map(|word| word.parse::<u64>().ok()).max().context("no agent runs")
+}
+
 /// The time on the leader's clock, in RFC 3339.
 pub(crate) async fn leader_time(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
     let format = r#"'YYYY-MM-DD"T"HH24:MI:SS.US"Z"'"#;

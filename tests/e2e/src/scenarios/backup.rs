@@ -198,8 +198,16 @@ async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &str) -> Resu
 
 /// Waits until the condition `BackupHealthy` is true, which implies that a backup is complete.
 pub(super) async fn wait_for_backup(world: &E2eWorld, cluster: &Cluster) -> Result<BackupStatus> {
+    wait_for_backup_within(world, cluster, BACKUP_TIMEOUT).await
+}
+
+async fn wait_for_backup_within(
+    world: &E2eWorld,
+    cluster: &Cluster,
+    timeout: Duration,
+) -> Result<BackupStatus> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
-    wait::until(&format!("{} is backed up", cluster.name), BACKUP_TIMEOUT, async || {
+    wait::until(&format!("{} is backed up", cluster.name), timeout, async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();
         let condition = status.conditions.iter().find(|it| it.type_ == types::BACKUP_HEALTHY);
         let healthy = condition.is_some_and(|it| it.status == "True");

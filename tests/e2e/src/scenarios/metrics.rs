@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 use api::names::ports;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -13,7 +13,7 @@ use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::faults::exec;
 use crate::plugin::PluginUser;
 use crate::scenarios::prometheus;
-use crate::steps::sql;
+use crate::steps::{peak_of_agent_kib, sql};
 use crate::wait;
 use crate::world::E2eWorld;
 
@@ -120,16 +120,7 @@ async fn measure(world: &E2eWorld, cluster: &Cluster, leader: &str, page: &str) 
     ensure!(text.contains(r#"datname="d99""#) && text.contains("pg_exporter_last_scrape_error 0"), "{text}");
     whole.sort();
     alone.sort();
-    // Only the arguments identify the agent: its process is named `exe`, and `matriarch-agent` is the supervisor.
-    let peaks = r#"for p in /proc/[0-9]*; do
-        [ "$(tr '\0' ' ' < $p/cmdline)" = 'matriarch-agent run ' ] && grep VmHWM $p/status
-    done 2>/dev/null; true"#;
-    let peaks = exec(world, &cluster.namespace, leader, &["sh", "-c", peaks]).await?;
-    let peak = peaks
-        .split_whitespace()
-        .filter_map(|word| word.parse::<u64>().ok())
-        .max()
-        .context("no agent runs")?;
+    let peak = peak_of_agent_kib(world, &cluster.namespace, leader).await?;
     world.say(format!(
         "{} samples; median of {SCRAPES} scrapes {:.0?} (at most {:.0?}), of the agent alone {:.0?}; the agent's peak is {:.1} MiB",
         samples(&text).len(), whole[SCRAPES / 2], whole[SCRAPES - 1], alone[SCRAPES / 2], crate::world::kib_to_mib(peak)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use api::PostgresBackup;
 use api::names::paths;
 use kube::api::PostParams;
@@ -37,6 +37,9 @@ pub(crate) async fn back_up_slow_disk(world: &E2eWorld) -> Result<()> {
     let cluster = Cluster::minimal(world, &world.namespace("backup-slow-disk").await?, &change).await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     wait_for_backup(world, &cluster).await?;
+    // Only these volumes of the rig are file systems of their own.
+    let method = sql(world, &cluster, "SHOW recovery_init_sync_method").await?;
+    ensure!(method == "syncfs", "a start after a crash would flush with {method}");
     let leader = Victim::of(&cluster, before.leader_pod()?)?;
     let client =
         ClientPod::start(world, &cluster, &ClientOptions { only_kept: true, ..ClientOptions::default() })

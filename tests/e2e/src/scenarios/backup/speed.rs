@@ -8,6 +8,7 @@
 //! archiving counts against the share of the pod that archives.
 
 mod restore;
+mod size;
 
 use std::time::{Duration, Instant};
 
@@ -56,11 +57,18 @@ pub(crate) struct Arguments {
     /// Instead, measures restores of `--megabytes` at `--round-trip` with this many processes.
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=32), conflicts_with = "only_wal")]
     restore_processes: Option<u16>,
+    /// Instead, times a clone, a backup and a verified restore, once for each of these numbers of tables of 0.25 MB.
+    #[arg(long, value_delimiter = ',', value_parser = clap::value_parser!(u32).range(100..=50_000),
+        conflicts_with_all = ["only_wal", "restore_processes"])]
+    tables: Vec<u32>,
 }
 
 pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<()> {
     if let Some(processes) = arguments.restore_processes {
         return Box::pin(restore::measure(world, arguments, processes)).await;
+    }
+    if !arguments.tables.is_empty() {
+        return size::measure(world, &arguments.tables).await;
     }
     let Arguments { reps, round_trip, wal_megabytes, .. } = *arguments;
     let mut rows = Box::pin(distant::measure(world, reps, round_trip, wal_megabytes)).await?;
