@@ -351,7 +351,7 @@ impl ModelServers {
             if copies {
                 data.control = 0;
             }
-            data.rewind_to(&source);
+            data.rewind_to(&source, false);
             if keeps {
                 data.planted = planted;
             }
