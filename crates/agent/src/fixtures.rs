@@ -118,7 +118,6 @@ pub(crate) fn primary(gate: Gate) -> Postgres {
     Postgres::Primary(Box::new(Primary {
         timeline: Timeline(1),
         control_timeline: Timeline(1),
-        allows_early_rewind: false,
         gate,
         names: Names::Unknown,
         flushed: Lsn(1),

@@ -117,8 +117,7 @@ impl Announcement {
             rewind_source: decision.rewind_source
                 && recorded_life.is_some_and(|record| {
                     primary.is_some_and(|p| {
-                        p.timeline == record.timeline
-                            && (p.allows_early_rewind || p.control_timeline == record.timeline)
+                        p.timeline == record.timeline && p.control_timeline == record.timeline
                     })
                 }),
             wal_begins: recorded_life.and(primary).and_then(|primary| primary.wal_begins),

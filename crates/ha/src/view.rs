@@ -157,9 +157,6 @@ pub struct Primary {
     pub timeline: Timeline,
     /// The timeline in the control file. After a promotion, it changes only at the first checkpoint.
     pub control_timeline: Timeline,
-    /// `pg_rewind` of this major version recognizes a promotion before that checkpoint (P22).
-    #[serde(default)]
-    pub allows_early_rewind: bool,
     pub gate: Gate,
     pub names: Names,
     /// The primary's own flush position.

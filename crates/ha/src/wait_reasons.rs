@@ -133,7 +133,7 @@ impl Awaited {
             }
             Self::LeaderToCopy => "it waits for a running primary to clone",
             Self::CommittedEpoch => {
-                "it waits with pg_rewind until the new primary's synchronous standbys follow it, and with PostgreSQL 15 for its first checkpoint"
+                "it waits with pg_rewind until the new primary has written a checkpoint and its synchronous standbys follow it"
             }
             Self::LeaderWithoutMe => {
                 "it is cloned anew once the leader no longer counts it as a synchronous standby"

@@ -369,7 +369,6 @@ impl OwnState {
                 Postgres::Primary(Box::new(ha::Primary {
                     timeline: timeline(self.timeline),
                     control_timeline: timeline(self.timeline),
-                    allows_early_rewind: false,
                     gate: if *open { Gate::Open } else { Gate::Closed },
                     names: names.map_or(Names::Unknown, Quorum::names),
                     flushed: lsn(self.end),

@@ -220,7 +220,6 @@ impl World {
                 Postgres::Primary(Box::new(Primary {
                     timeline: Timeline(primary.timeline),
                     control_timeline: Timeline(data.control),
-                    allows_early_rewind: self.allows_early_rewind(),
                     gate: primary.gate,
                     names,
                     flushed: lsn(data.wal.flushed),

@@ -6,11 +6,6 @@ use crate::member::Member;
 use crate::world::World;
 
 impl World {
-    /// Worlds with an odd seed have the `pg_rewind` of PostgreSQL 15, which needs the source's first checkpoint (P22).
-    pub(crate) fn allows_early_rewind(&self) -> bool {
-        self.seed.is_multiple_of(2)
-    }
-
     pub fn copy_done(&mut self, m: usize, from: &Upstream, rewinds: bool) {
         let p = self.members.iter().position(|other| other.name == from.member.name);
         let Some(p) = p.filter(|p| *p != m && self.net.passes(m, *p) && self.net.passes(*p, m)) else {
@@ -39,7 +34,6 @@ impl World {
             }
             return;
         }
-        let is_early_allowed = self.allows_early_rewind();
         let mut clone = (!rewinds).then(|| source.clone().cloned());
         if let Some(clone) = &mut clone {
             let whole = clone.clone();
@@ -53,7 +47,7 @@ impl World {
         }
         if rewinds {
             let Some(data) = &mut member.data else { return };
-            data.rewind_to(&source, is_early_allowed);
+            data.rewind_to(&source);
             (data.torn, data.readable_end, member.promise.wrote) = (false, None, None);
             member.promise.rewinding = false;
             let more = data.consistent_at > data.wal.end() || data.unstartable;

@@ -101,10 +101,8 @@ const CHECKPOINT_DISTANCE: usize = 5;
 impl Data {
     /// Models `pg_rewind` of this stopped server's directory. `source` is the directory of a running primary.
     /// Does nothing if the two control files show the same timeline, even if the logs differ (P22).
-    /// With `is_early_allowed`, it recognizes a promotion before the source's first checkpoint.
-    pub(crate) fn rewind_to(&mut self, source: &Self, is_early_allowed: bool) {
-        let shown = if is_early_allowed { source.wal.timeline().0 } else { source.control };
-        if self.control == shown {
+    pub(crate) fn rewind_to(&mut self, source: &Self) {
+        if self.control == source.control {
             return;
         }
         let common = self.wal.common(&source.wal);
@@ -120,7 +118,7 @@ impl Data {
         // The directory becomes consistent at the source's insert position. WAL that the source has not
         // flushed yet is not copied, and must be streamed.
         self.consistent_at = source.wal.end();
-        self.control = shown;
+        self.control = source.control;
         self.slot = None;
         // `pg_rewind` copies all of `pg_wal`, including history files that the agent wrote for a promotion.
         self.planted.clone_from(&source.planted);

@@ -351,7 +351,7 @@ impl ModelServers {
             if copies {
                 data.control = 0;
             }
-            data.rewind_to(&source, false);
+            data.rewind_to(&source);
             if keeps {
                 data.planted = planted;
             }

@@ -17,7 +17,6 @@ use postgres::replication::conflicts::is_replay_blocked;
 use postgres::replication::standbys::WalsenderRow;
 use postgres::server::checkpoint::pace_awaited_checkpoints;
 use postgres::server::{Observation, ObservedPrimary, ObservedStandby, Prober};
-use postgres::settings::version_differences::rewind_recognizes_promotion;
 use postgres::wal::wal_files;
 use tokio::sync::watch;
 use tokio_util::task::AbortOnDropHandle;
@@ -367,7 +366,6 @@ fn primary(server: &LocalServer, seen: &ObservedPrimary) -> ha::Primary {
     ha::Primary {
         timeline: seen.timeline,
         control_timeline: seen.control_timeline,
-        allows_early_rewind: rewind_recognizes_promotion(seen.major),
         gate: facts.gate,
         names: facts.names,
         flushed: seen.flushed,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use ha::{Lsn, Timeline};
 
 use crate::failover::promote::timeline_of_wal_file;
-use crate::files::binaries::Major;
 use crate::files::layout::Layout;
 use crate::replication::standbys::{WalsenderRow, walsenders};
 use crate::server::replication_connection::{ReplicationConnection, ReplicationConnectionError};
@@ -62,7 +61,6 @@ pub struct ObservedPrimary {
     pub timeline: Timeline,
     /// The timeline in the control file. After a promotion, it changes only at the first checkpoint (P22).
     pub control_timeline: Timeline,
-    pub major: Major,
     pub flushed: Lsn,
     /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (§4 step 7a).
     pub names_shown: String,
@@ -99,8 +97,7 @@ SELECT pg_is_in_recovery(),
        (SELECT count(*) FROM pg_stat_get_activity(NULL)
          WHERE backend_type = 'client backend' AND application_name <> 'matriarch'),
        (extract(epoch FROM clock_timestamp() - r.last_msg_receipt_time) * 1000000)::bigint,
-       r.pid,
-       (current_setting('server_version_num')::int / 10000)::smallint
+       r.pid
   FROM (VALUES (1)) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true";
 
 const WHAT: &str = "observe the server";
@@ -211,7 +208,6 @@ impl Prober {
             started,
             timeline: writes,
             control_timeline: timeline(column(WHAT, &row, 10)?)?,
-            major: Major(column::<i16>(WHAT, &row, 16)?.unsigned_abs()),
             flushed,
             names_shown: column(WHAT, &row, 12)?,
             clients: column(WHAT, &row, 13)?,

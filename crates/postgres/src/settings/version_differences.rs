@@ -22,11 +22,6 @@ pub fn alter_system_can_be_refused(major: Major) -> bool {
     major >= Major(17)
 }
 
-/// Whether `pg_rewind` recognizes that its source was promoted, before the source's first checkpoint (P22).
-pub fn rewind_recognizes_promotion(major: Major) -> bool {
-    major >= Major(16)
-}
-
 /// Whether `wal_sender_shutdown_timeout` exists. It lets a clean stop finish while standbys lack WAL (P23).
 pub fn stop_can_leave_standbys_behind(major: Major) -> bool {
     major >= Major(19)

@@ -11,13 +11,17 @@ use serde_json::json;
 use super::chain::Recreated;
 use super::fixture::{BackedUpCluster, PREFIX};
 use crate::crash_scenarios::remove_wal;
-use crate::faults::load::{DIRTY_PAGES, diverge, execute, rare_checkpoints, write_wal};
+use crate::faults::load::{diverge, execute, rare_checkpoints, write_wal};
 use crate::faults::rejoin::successes;
 use crate::member::LocalMember;
 use crate::pools::checks::{wait_for_writes, wait_until_current};
 use crate::test_cluster::{WAIT_TIMEOUT, until};
 use crate::under_test::TRACE;
 
+/// 3000 pages from less than a megabyte of WAL. A spread checkpoint needs 300 s for them by itself.
+const DIRTY_PAGES: &str = "DROP TABLE IF EXISTS public.dirty;
+    CREATE TABLE public.dirty (x text) WITH (fillfactor = 10);
+    INSERT INTO public.dirty SELECT repeat('x', 500) FROM generate_series(1, 3000)";
 const QUIET_TABLE: &str = "CREATE TABLE public.quiet AS SELECT generate_series(1, 100000) AS a";
 
 /// Neither a clone, a backup nor a failover writes the primary's dirty pages at full speed.

@@ -21,10 +21,6 @@ const HAS_SPARE_WAL: &str = "SELECT count(*) > 2 FROM pg_ls_waldir()
         LATERAL pg_split_walfile_name(name) WHERE name ~ '^[0-9A-F]{24}$'
          AND segment_number * pg_size_bytes(current_setting('wal_segment_size')) <=
              CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END - '0/0')";
-/// 3000 pages from less than a megabyte of WAL. A spread checkpoint needs 300 s for them by itself.
-pub(crate) const DIRTY_PAGES: &str = "DROP TABLE IF EXISTS public.dirty;
-    CREATE TABLE public.dirty (x text) WITH (fillfactor = 10);
-    INSERT INTO public.dirty SELECT repeat('x', 500) FROM generate_series(1, 3000)";
 
 pub(crate) fn trials() -> Vec<Trial> {
     let slow_record = trial("load::slow-record", async |binaries| {
@@ -36,7 +32,6 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster("load::spare-wal", only_a_primary_with_all_members_keeps_spare_wal)
             .with_kind("long major=17"),
         on_new_cluster("load::one-recovery", former_primary_recovers_once).with_kind("long"),
-        on_new_cluster("load::early-rewind", rewind_waits_for_no_checkpoint).with_kind("long major=17"),
     ]
 }
 
@@ -159,40 +154,6 @@ async fn former_primary_recovers_once(cluster: &TestCluster) -> Result<()> {
     let (before_rewind, _) = log.split_once(r#""message":"rewound""#).context("it was not rewound")?;
     ensure!(before_rewind.contains("consistent recovery state reached"), "its recovery was given up");
     cluster.writer.verify_rows(&former.layout, Some(WAIT_TIMEOUT)).await
-}
-
-/// A new primary with many dirty pages needs minutes for its first checkpoint (P22).
-async fn rewind_waits_for_no_checkpoint(cluster: &TestCluster) -> Result<()> {
-    const IS_IN_FIRST_CHECKPOINT: &str = "SELECT timeline_id = 1 FROM pg_control_checkpoint()";
-    let mut parameters = rare_checkpoints();
-    parameters["shared_buffers"] = "64MB".into();
-    parameters["bgwriter_lru_maxpages"] = "0".into();
-    cluster.change_settings(&json!({"postgres": {"parameters": parameters}}));
-    cluster.start_both().await?;
-    let (former, successor) = (cluster.member("pg-0"), cluster.member("pg-1"));
-    execute(former, DIRTY_PAGES).await?;
-    wait_until_current(cluster, successor).await?;
-    let checkpointer = successor.process(": checkpointer").context("no checkpointer")?;
-    let _throttle = Throttle::process(checkpointer, 200 << 10);
-    diverge(former).await?;
-    cluster.wait_for_roles("the failover", "pg-1", None).await?;
-    former.start();
-    cluster.wait_for_roles("the former leader follows", "pg-1", Some("pg-0")).await?;
-    ensure!(holds(successor, IS_IN_FIRST_CHECKPOINT).await?, "the rewind has waited for the checkpoint");
-    ensure!(former.log(true).contains(r#""message":"rewound""#), "it was not rewound");
-    ensure!(holds(former, "SELECT to_regclass('public.diverged') IS NULL").await?, "it kept its own table");
-
-    // The rewound copy can take over although neither member has a checkpoint on the second timeline.
-    wait_until_current(cluster, former).await?;
-    diverge(successor).await?;
-    cluster.wait_for_roles("the second failover", "pg-0", None).await?;
-    successor.start();
-    cluster.wait_for_roles("the second rewind", "pg-0", Some("pg-1")).await?;
-    for member in [former, successor] {
-        ensure!(!member.log(true).contains(r#""act":"reclone""#), "{} was cloned anew", member.name);
-        cluster.writer.verify_rows(&member.layout, Some(WAIT_TIMEOUT)).await?;
-    }
-    Ok(())
 }
 
 pub(crate) fn rare_checkpoints() -> serde_json::Value {

@@ -191,7 +191,6 @@ impl SiteMember {
         self.view.postgres = Postgres::Primary(Box::new(Primary {
             timeline,
             control_timeline: timeline,
-            allows_early_rewind: false,
             gate: Gate::Closed,
             names,
             flushed,

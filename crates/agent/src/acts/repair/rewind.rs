@@ -1,7 +1,7 @@
 //! Rewinds a stopped data directory whose WAL has diverged from the leader's.
 //!
-//! With PostgreSQL 15, the rewind waits until the leader's control file shows the leader's new timeline. Before
-//! that, `pg_rewind` would wrongly find that no rewind is needed (P22).
+//! The rewind waits until the leader's control file shows the leader's new timeline. Before that, `pg_rewind`
+//! of PostgreSQL 15 would wrongly find that no rewind is needed (P22).
 //!
 //! A rewind puts this member's copy at risk, so it also waits until the leader's epoch is committed. There is
 //! one exception: with `whenShort: block` in the spec, this wait has a time limit. Without the limit, both

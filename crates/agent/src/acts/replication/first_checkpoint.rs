@@ -1,6 +1,5 @@
-//! Writes the first checkpoint of a new timeline. With PostgreSQL 15, no member can rewind to this primary before
-//! a checkpoint, and the next regular checkpoint is minutes away (P22). With every version, it shortens the recovery
-//! after another crash.
+//! Writes the first checkpoint of a new timeline. No member can rewind to this primary before a checkpoint,
+//! and the next regular checkpoint is minutes away (P22).
 //!
 //! The new primary has as many dirty pages as the old one had, so the checkpoint is paced. It runs at full speed
 //! only if commits wait for a member that must rewind first.
@@ -76,12 +75,11 @@ impl FirstCheckpoint {
     }
 }
 
-/// Whether commits lack a standby, whose rewind would wait for the checkpoint.
 fn commits_wait(view: &View) -> bool {
     let Postgres::Primary(primary) = &view.postgres else { return false };
     let Names::Quorum { members, acks } = &primary.names else { return false };
     let streams = |member: &&ha::Incarnation| primary.walsenders.get(member).is_some_and(|it| it.streaming);
-    !primary.allows_early_rewind && members.iter().filter(streams).count() < *acks as usize
+    members.iter().filter(streams).count() < *acks as usize
 }
 
 /// No task waits for this checkpoint, so it has no timeout.

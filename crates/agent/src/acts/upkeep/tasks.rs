@@ -59,7 +59,7 @@ tasks! {
     EndOfLog: "end-of-log", OnChange, NO_PAUSE, "finding the end of the WAL";
     /// Load the newest parameters and certificates.
     Configure: "configure", OnChange, NO_PAUSE, "reloading the configuration";
-    /// Write the first checkpoint of a timeline. With PostgreSQL 15, a rewind to this primary waits for it (P22).
+    /// Write the first checkpoint of a timeline. Until then, no member can rewind to this primary (P22).
     Checkpoint: "first-checkpoint", OnChange, InRun(secs(300)), "the first checkpoint after the promotion";
     /// Apply the passwords in the Secrets, after a Secret has changed or PostgreSQL has started.
     Passwords: "passwords", OnChange, Always(secs(5)), "applying the passwords";

@@ -170,7 +170,6 @@ pub(super) fn primary(names: &[u64], flushed: &[(u64, u64)], gate: Gate) -> Prim
     Primary {
         timeline: Timeline(1),
         control_timeline: Timeline(1),
-        allows_early_rewind: false,
         gate,
         names: Names::Quorum { members: names.iter().map(|n| Incarnation(*n)).collect(), acks: 1 },
         flushed: Lsn(100),

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ha::Timeline;
+use postgres::Major;
 use postgres::command::basebackup::CloneError;
 use postgres::command::controldata::ClusterState;
 use postgres::command::program::{PgProgram, ProgramError};
 use postgres::command::rewind::{RewindError, Rewound, finish_recovery, is_dirty};
 use postgres::server::{Observation, remove_stale_files};
 use postgres::settings::conninfo::ConnectionPurpose;
-use postgres::settings::version_differences::rewind_recognizes_promotion;
 
 use crate::common::{
     COPY_TIMEOUT, PgLab, PgMember, ShutdownMode, TIMEOUT, TestQueries, any_of, control_timeline, each_major,
@@ -84,7 +84,7 @@ each_major!(p22_before_its_first_checkpoint_a_promoted_source_is_not_recognised_
     remove_stale_files(&one.layout).unwrap();
     let found = one.rewind_to(&two).await.unwrap();
     let recognised = found != Rewound::NotRequired;
-    assert_eq!(recognised, rewind_recognizes_promotion(lab.binaries.major()), "{found:?}");
+    assert_eq!(recognised, lab.binaries.major() >= Major(16), "{found:?}");
     assert_eq!(control_timeline(&session).await, Timeline(1), "there was no checkpoint");
     // After the checkpoint, every major version recognizes the promotion.
     two.checkpoint().await;
