@@ -170,12 +170,21 @@ impl E2eWorld {
     }
 
     pub(crate) async fn xtask(&self, task: &str, arguments: &[&str]) -> Result<String> {
+        self.xtask_within(COMMAND_TIMEOUT, task, arguments).await
+    }
+
+    pub(crate) async fn xtask_within(
+        &self,
+        limit: Duration,
+        task: &str,
+        arguments: &[&str],
+    ) -> Result<String> {
         let xtask = xtask_program().context("MATRIARCH_XTASK is not set; this scenario needs the rig")?;
         let mut command = tokio::process::Command::new(&xtask);
         command.arg(task).args(arguments).kill_on_drop(true);
-        let output = tokio::time::timeout(COMMAND_TIMEOUT, command.output())
+        let output = tokio::time::timeout(limit, command.output())
             .await
-            .with_context(|| format!("{task} {arguments:?}: longer than {COMMAND_TIMEOUT:?}"))?
+            .with_context(|| format!("{task} {arguments:?}: longer than {limit:?}"))?
             .with_context(|| format!("start {}", xtask.display()))?;
         ensure!(
             output.status.success(),

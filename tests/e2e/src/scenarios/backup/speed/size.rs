@@ -7,7 +7,7 @@ use api::names;
 use serde_json::json;
 
 use super::super::{archive_all, backup, begin_copy, sql, store, wait_for_backup_within};
-use super::{request_backup, run_in_member};
+use super::request_backup;
 use crate::bench::{BackgroundLoad, CREATE_BUSY_TABLES};
 use crate::cluster::{Cluster, FORM_TIMEOUT, merge};
 use crate::steps::peak_of_agent_kib;
@@ -38,9 +38,11 @@ async fn measure_size(world: &E2eWorld, tables: u32) -> Result<String> {
     let count = format!("SET busy.tables = {tables}");
     // Otherwise autovacuum and a checkpoint would be a load during the measurement.
     let statements = [&count, CREATE_BUSY_TABLES, "VACUUM (FREEZE, ANALYZE)", "CHECKPOINT"];
-    let mut psql = vec!["psql", "--username=postgres", "--dbname=app", "--set=ON_ERROR_STOP=1"];
+    let pod = names::pod(&cluster.name, 0);
+    let mut psql = vec!["kubectl", "exec", "-n", &namespace, &pod, "--"];
+    psql.extend(["psql", "--username=postgres", "--dbname=app", "--set=ON_ERROR_STOP=1"]);
     psql.extend(statements.into_iter().flat_map(|statement| ["-c", statement]));
-    run_in_member(world, &cluster, &psql).await?;
+    world.xtask_within(COPY_TIMEOUT, "rig", &psql).await?;
     let megabytes = sql(world, &cluster, "SELECT round(pg_database_size('app') / 1e6)").await?;
     let peak = async |cluster: &Cluster, ordinal| {
         peak_of_agent_kib(world, &namespace, &names::pod(&cluster.name, ordinal)).await
