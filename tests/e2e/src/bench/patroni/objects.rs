@@ -41,7 +41,13 @@ fn configuration(cluster: &Cluster, times: &str, under: Option<BackgroundLoad>) 
     ensure!(configuration["scope"] == cluster.name, "patroni.yml is for another cluster");
     merge(&mut configuration, &json!({"bootstrap": {"dcs": times}}));
     if let Some(load) = under {
-        let parameters = json!({"postgresql": {"parameters": load.parameters()}});
+        let mut parameters = load.parameters();
+        if load.is_busy() {
+            // A rewound member replays from the redo point of the last common checkpoint. Patroni's slots do not
+            // keep that WAL, so with less than two checkpoints' worth the member would wait for it forever.
+            parameters["wal_keep_size"] = json!("2560MB");
+        }
+        let parameters = json!({"postgresql": {"parameters": parameters}});
         merge(&mut configuration, &json!({"bootstrap": {"dcs": parameters}}));
     }
     Ok(json!({
