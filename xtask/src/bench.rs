@@ -25,7 +25,7 @@ const UPGRADE: &str = "upgrade-pause";
 /// Selects the benchmark to run.
 #[derive(Args)]
 pub(crate) struct Arguments {
-    /// The Cargo profile of the programs on the rig. `rig` builds much faster, and runs slower.
+    /// The Cargo profile of the programs on the rig and in `overhead`. `rig` builds much faster, and runs slower.
     #[arg(long, default_value = "release", value_parser = ["release", "rig"])]
     profile: String,
     #[command(subcommand)]
@@ -85,7 +85,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Import(arguments) => return import::run(arguments),
         Benchmark::Sites => return sites::run(),
-        Benchmark::Overhead(arguments) => return overhead::run(arguments),
+        Benchmark::Overhead(arguments) => return overhead::run(arguments, profile),
         Benchmark::Proxy { arguments } => return proxy::run(arguments),
         Benchmark::Scale { arguments } => return scale::run(arguments),
     };

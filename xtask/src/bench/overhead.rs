@@ -1,7 +1,7 @@
 //! `bench overhead`: compares members with plain PostgreSQL servers. The benchmark program runs in the root
 //! file system of a PostgreSQL image.
 //!
-//! The program is statically linked and optimized like the product, so that its memory figures are realistic.
+//! By default the program is statically linked and optimized like the product, so that its memory figures are realistic.
 
 use std::fs::OpenOptions;
 use std::path::PathBuf;
@@ -25,8 +25,8 @@ pub(crate) struct Arguments {
 }
 
 /// Runs the benchmark. An interrupted run is resumed.
-pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
-    let program = images::programs("release", &["matriarch-bench"])?.join("matriarch-bench");
+pub(super) fn run(wanted: &Arguments, profile: &str) -> Result<ExitCode> {
+    let program = images::programs(profile, &["matriarch-bench"])?.join("matriarch-bench");
     let servers = servers::ensure(|major| major == wanted.major)?;
     let servers = servers.first().context("there are no servers")?;
     let out = checkout::root().join(&wanted.out);
