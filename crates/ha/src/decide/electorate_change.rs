@@ -20,7 +20,7 @@ use crate::record::Record;
 use crate::rules::Rule;
 use crate::settings::{DurabilityMode, WhenShort};
 use crate::types::{Lsn, MemberId};
-use crate::view::{Gate, Primary};
+use crate::view::{Gate, Primary, Walsender};
 use crate::volume::RepairTurn;
 use crate::wait_reasons::Awaited;
 
@@ -32,6 +32,8 @@ use super::zones::acks_across_zones;
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
 /// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
+/// How far behind the replay of a joining standby may be, if it has more than [`MAX_LAG_TO_JOIN`] left.
+const MAX_REPLAY_LAG_TO_JOIN: Duration = Duration::from_secs(5);
 
 /// Remembers the health of each standby's stream, and a flush position read after the names took effect.
 pub(super) fn observe_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
@@ -217,15 +219,12 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             members.insert(member.clone());
             continue;
         }
-        let near = streams.is_some_and(|sender| {
-            sender.streaming
-                && sender.flushed.is_some_and(|at| primary.flushed.0.saturating_sub(at.0) <= MAX_LAG_TO_JOIN)
-        });
-        if let Some(since) = since.filter(|_| near) {
-            if now.since(since) >= MIN_STREAMING_TIME {
+        let needed = streams.and_then(|sender| streaming_time_to_join(sender, primary.flushed));
+        if let Some((since, needed)) = since.zip(needed) {
+            if now.since(since) >= needed {
                 members.insert(member.clone());
             } else {
-                wake.push(since.after(MIN_STREAMING_TIME));
+                wake.push(since.after(needed));
             }
         }
     }
@@ -241,6 +240,23 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     }
     let acks = wanted_acks(ctx, primary, &members, newest.acks);
     Electorate::new(me, members, acks)
+}
+
+/// How long a standby must have streamed before it joins, or `None` if it lags too much.
+///
+/// New names end every stream, and a standby reconnects only when it has replayed the WAL that it has. If no other
+/// standby can acknowledge, commits wait for that replay.
+fn streaming_time_to_join(sender: &Walsender, end: Lsn) -> Option<Duration> {
+    let is_near = |at: Lsn| end.0.saturating_sub(at.0) <= MAX_LAG_TO_JOIN;
+    if !sender.streaming || !sender.flushed.is_some_and(is_near) {
+        return None;
+    }
+    if sender.replayed.is_none_or(is_near) {
+        return Some(MIN_STREAMING_TIME);
+    }
+    // PostgreSQL reports no more lag than the age of the stream, so a younger stream proves nothing.
+    let lag = Duration::from_millis(sender.replay_lag_millis?);
+    (lag < MAX_REPLAY_LAG_TO_JOIN).then_some(MAX_REPLAY_LAG_TO_JOIN)
 }
 
 fn is_going(said: &Announcement) -> bool {

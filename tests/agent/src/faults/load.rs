@@ -32,6 +32,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster("load::spare-wal", only_a_primary_with_all_members_keeps_spare_wal)
             .with_kind("long major=17"),
         on_new_cluster("load::one-recovery", former_primary_recovers_once).with_kind("long"),
+        on_new_cluster("load::replay-backlog", standby_with_a_backlog_stops_no_commit).with_kind("long"),
     ]
 }
 
@@ -154,6 +155,28 @@ async fn former_primary_recovers_once(cluster: &TestCluster) -> Result<()> {
     let (before_rewind, _) = log.split_once(r#""message":"rewound""#).context("it was not rewound")?;
     ensure!(before_rewind.contains("consistent recovery state reached"), "its recovery was given up");
     cluster.writer.verify_rows(&former.layout, Some(WAIT_TIMEOUT)).await
+}
+
+/// Joining the electorate ends a standby's stream, and PostgreSQL reconnects only when it has replayed its WAL.
+async fn standby_with_a_backlog_stops_no_commit(cluster: &TestCluster) -> Result<()> {
+    cluster.start_both().await?;
+    let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
+    wait_until_current(cluster, standby).await?;
+    let replayer = standby.process(": startup").and_then(Pid::from_raw).context("no startup process")?;
+    let receiver = standby.process(": walreceiver").and_then(Pid::from_raw).context("no walreceiver")?;
+    kill_process(replayer, Signal::STOP)?;
+    write_wal(leader, 32).await?;
+    wait_until_holds(leader, "SELECT count(*) = 1 FROM pg_stat_replication WHERE replay_lag > '5 s'").await?;
+    kill_process(receiver, Signal::STOP)?;
+    cluster.wait_for_roles("the standby leaves the electorate", "pg-0", None).await?;
+    kill_process(receiver, Signal::CONT)?;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+    let streams =
+        holds(leader, "SELECT count(*) = 1 FROM pg_stat_replication WHERE state = 'streaming'").await;
+    kill_process(replayer, Signal::CONT)?;
+    ensure!(streams?, "the stream was ended, so commits waited for a standby that could not reconnect");
+    cluster.wait_for_roles("the standby joins after its replay", "pg-0", Some("pg-1")).await?;
+    wait_until_current(cluster, standby).await
 }
 
 pub(crate) fn rare_checkpoints() -> serde_json::Value {

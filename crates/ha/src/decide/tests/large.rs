@@ -86,6 +86,30 @@ fn a_successor_may_lag_by_many_bytes_if_they_are_little_time() {
 }
 
 #[test]
+fn a_standby_joins_the_electorate_only_with_a_short_backlog() {
+    let joins_after = |megabytes: u64, replay_lag_millis| {
+        let mut leader = primary(&[], &[(1, 1 << 40)], Gate::Open);
+        leader.flushed = Lsn(1 << 40);
+        leader.names = Names::Alone;
+        for sender in leader.walsenders.values_mut() {
+            sender.replayed = Some(Lsn((1 << 40) - (megabytes << 20)));
+            sender.replay_lag_millis = replay_lag_millis;
+        }
+        let alone = Record { electorates: vec![electorate(0, &[], 0)], ..record() };
+        let mut view = view(0, alone, Postgres::Primary(Box::new(leader)));
+        hear(&mut view, sent_by(1));
+        let mut memory = Memory::default();
+        (0..20).find(|second| {
+            swap(&decide_after(&mut memory, &mut view, *second))
+                .is_some_and(|it| it.purpose == Purpose::Widen)
+        })
+    };
+    assert_eq!(joins_after(10, Some(60_000)), Some(1), "few bytes are soon replayed");
+    assert_eq!(joins_after(100, Some(2000)), Some(5), "a new stream reports too little lag");
+    assert_eq!([joins_after(100, Some(6000)), joins_after(100, None)], [None, None]);
+}
+
+#[test]
 fn a_standby_asks_the_archive_before_it_is_cloned_and_then_says_why_it_is() {
     let Postgres::Standby(seen) = standby(Some(at(1, 50)), None) else { unreachable!() };
     let record = Record { electorates: vec![electorate(0, &[1], 1)], ..record() };
