@@ -159,21 +159,24 @@ async fn former_primary_recovers_once(cluster: &TestCluster) -> Result<()> {
 
 /// Joining the electorate ends a standby's stream, and PostgreSQL reconnects only when it has replayed its WAL.
 async fn standby_with_a_backlog_stops_no_commit(cluster: &TestCluster) -> Result<()> {
+    const STREAMS: &str = "SELECT count(*) = 1 FROM pg_stat_replication WHERE state = 'streaming'";
     cluster.start_both().await?;
     let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
+    execute(leader, "CREATE TABLE public.contended ()").await?;
     wait_until_current(cluster, standby).await?;
-    let replayer = standby.process(": startup").and_then(Pid::from_raw).context("no startup process")?;
+    let reader = Session::open(&standby.layout, WAIT_TIMEOUT).await?;
+    reader.batch("block the replay", "BEGIN; LOCK public.contended IN ACCESS SHARE MODE").await?;
     let receiver = standby.process(": walreceiver").and_then(Pid::from_raw).context("no walreceiver")?;
-    kill_process(replayer, Signal::STOP)?;
-    write_wal(leader, 32).await?;
-    wait_until_holds(leader, "SELECT count(*) = 1 FROM pg_stat_replication WHERE replay_lag > '5 s'").await?;
     kill_process(receiver, Signal::STOP)?;
     cluster.wait_for_roles("the standby leaves the electorate", "pg-0", None).await?;
+    wait_until_holds(leader, "SELECT count(*) = 0 FROM pg_stat_replication").await?;
+    execute(leader, "DROP TABLE public.contended").await?;
+    write_wal(leader, 32).await?;
     kill_process(receiver, Signal::CONT)?;
-    tokio::time::sleep(Duration::from_secs(4)).await;
-    let streams =
-        holds(leader, "SELECT count(*) = 1 FROM pg_stat_replication WHERE state = 'streaming'").await;
-    kill_process(replayer, Signal::CONT)?;
+    wait_until_holds(leader, STREAMS).await?;
+    tokio::time::sleep(Duration::from_secs(8)).await;
+    let streams = holds(leader, STREAMS).await;
+    reader.batch("let the replay go on", "COMMIT").await?;
     ensure!(streams?, "the stream was ended, so commits waited for a standby that could not reconnect");
     cluster.wait_for_roles("the standby joins after its replay", "pg-0", Some("pg-1")).await?;
     wait_until_current(cluster, standby).await
