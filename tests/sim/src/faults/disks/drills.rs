@@ -218,6 +218,12 @@ fn restored_etcd(world: &mut World, leader: usize, standbys: &[usize]) -> Result
     // After a restart of the leader, the operator also waits for removed and dead members, so a human acts.
     if (0..world.member_count()).any(|m| !world.is_deployed(m)) {
         run_until(world, world.now + REBUILD_DEADLINE);
+        // The last attempt may also have missed a running member's answer, so the human waits for another one.
+        let is_settled =
+            |world: &World| world.api.hidden.is_none() || world.rebuild_awaits_only_gone_members();
+        if !is_settled(world) {
+            within(world, 10, is_settled);
+        }
         if world.rebuild_awaits_only_gone_members() {
             world.mend_record();
         }
