@@ -246,6 +246,7 @@ mod tests {
         for released in [
             include_str!("../../../../../tests/released/v2/databases/two-teams/registry.json"),
             include_str!("../../../../../tests/released/v3/databases/options/registry.json"),
+            include_str!("../../../../../tests/released/v5/databases/schemas/registry.json"),
         ] {
             let registry: Registry = serde_json::from_str(released).unwrap();
             assert_eq!(serde_json::to_string(&registry).unwrap(), released);
