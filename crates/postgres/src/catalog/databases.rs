@@ -5,21 +5,30 @@
 //! registered role or database no longer exists, a user has dropped it, and it is not created again.
 //! [`tenant`] has the rules between namespaces.
 //!
-//! Only [`contents`] and the modules that it calls run statements inside users' databases. They guard against
+//! Only [`contents`], [`owner`] and the modules that they call run statements inside users' databases. They guard against
 //! malicious objects that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
 
+mod apply_database;
+mod attributes;
 mod connect;
 mod contents;
 mod database_options;
+mod default_privileges;
+mod differences;
 mod error;
 mod extension_catalog;
 mod extensions;
 mod grant_statements;
+mod granted_schemas;
 mod grants;
 mod lost_grants;
+mod memberships;
+mod owned_objects;
+mod owner;
 mod parameters;
 mod registry;
 mod role;
+mod role_withdrawal;
 mod search_path;
 mod tenant;
 
@@ -33,12 +42,17 @@ use crate::settings::SUPERUSER;
 use registry::{Registry, RegistryEntry};
 
 pub use self::parameters::Parameters;
+pub use apply_database::{AppliedDatabase, DatabaseOutcome, apply_database, withdraw_from_database};
+pub use attributes::Attribute;
 pub use connect::Connect;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
+pub use differences::{Difference, list_roles_without_resource, read_role_differences};
 pub use error::DatabasesError;
-pub use grants::{ALL_ROLES, Access, Grant, revoke_mistaken_grants};
+pub use grants::{ALL_ROLES, Access, Grant};
+pub use owner::OwnerObstacle;
 pub use role::{PasswordSpec, RoleOptions, RolePassword, RoleSpec, ensure_role, read_role_passwords};
+pub use role_withdrawal::withdraw_from_role;
 pub use search_path::list_in_extensions;
 pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
 
@@ -71,6 +85,8 @@ pub struct Claim {
     pub adopt: bool,
     /// If set, it decides instead of `adopt`. `None` while a member's agent would lose the registry's namespaces.
     pub tenant: Option<Tenant>,
+    /// The resource's `metadata.generation`, by which the agent recognizes an edit. Older operators send none.
+    pub generation: Option<i64>,
 }
 
 impl Claim {
@@ -128,6 +144,8 @@ pub struct EnsuredDatabase {
     pub has_contents: bool,
     /// The owner, if it stays although the manifest does not name its namespace.
     pub kept_owner: Option<UnexpectedRole>,
+    /// The owner before an edit of `spec.owner` that is yet to be applied.
+    pub former_owner: Option<String>,
 }
 
 /// Gives the registry's entries without a namespace that of their resource. `namespaces` maps the UIDs of
@@ -139,7 +157,17 @@ pub async fn record_namespaces(
     Registry::read(session).await?.add_namespaces(session, namespaces).await
 }
 
+/// Gives the registry's entries without a generation that of their resource, so that only later edits count as
+/// such. `generations` maps the UIDs of existing resources to their generations.
+pub async fn record_generations(
+    session: &Session,
+    generations: &BTreeMap<String, i64>,
+) -> Result<(), DatabasesError> {
+    Registry::read(session).await?.add_generations(session, generations).await
+}
+
 /// The namespace that a role belongs to.
+#[derive(PartialEq, Eq)]
 enum Home {
     NoSuchRole,
     /// The role's resource was gone before the registry stored namespaces.
@@ -148,6 +176,10 @@ enum Home {
 }
 
 impl Home {
+    fn of(tenant: &Tenant) -> Self {
+        Self::Namespace(tenant.namespace.clone())
+    }
+
     /// Returns `None` if this is the role that `reference` means, or if there is no such role.
     fn judge(&self, reference: RoleReference<'_>, namespace: &str) -> Option<UnexpectedRole> {
         match self {
@@ -171,7 +203,7 @@ async fn home_of(
     })
 }
 
-/// Creates a database, or changes its owner.
+/// Creates a database, or gives it back to its owner. An edit of the owner is left to [`apply_database`].
 ///
 /// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. The new database's
 /// OID is added afterwards. After a crash between these steps, the next call recognizes the database by its
@@ -213,20 +245,27 @@ pub async fn ensure_database(
         }
         kept => kept,
     };
+    let former_owner = earlier.and_then(|earlier| earlier.owner.clone());
+    let former_owner = former_owner.filter(|former| !has_owner && *former != database.owner);
     let granted = earlier.filter(|earlier| !earlier.grants.is_empty());
+    let ours = earlier.filter(|_| is_ours);
     let mut entry = RegistryEntry {
         namespace: database.claim.namespace(recorded),
+        // Generations begin at 1, so a takeover counts as an edit.
+        generation: ours.map_or(database.claim.generation.map(|_| 0), |ours| ours.generation),
         // While the registry lists grants, keep the owner that it has recorded. Suppose that `ensure_contents`
         // has let a role read all tables that the owner Alice creates in the future. Then the database is given
         // to Bob. `ensure_contents` must now revoke that right, and the statement for that has to name Alice.
-        owner: granted.and_then(|granted| granted.owner.clone()).or_else(|| Some(database.owner.clone())),
+        owner: (granted.and_then(|granted| granted.owner.clone()).or_else(|| former_owner.clone()))
+            .or_else(|| Some(database.owner.clone())),
         grants: granted.map(|granted| granted.grants.clone()).unwrap_or_default(),
         grant_schemas: granted.map(|granted| granted.grant_schemas.clone()).unwrap_or_default(),
+        schema_oids: granted.and_then(|granted| granted.schema_oids.clone()),
         connecting: granted.map(|granted| granted.connecting.clone()).unwrap_or_default(),
         inherited: granted.is_some_and(|granted| granted.inherited || !is_ours),
-        begun: earlier.filter(|_| is_ours).map(|ours| ours.begun.clone()).unwrap_or_default(),
+        begun: ours.map(|ours| ours.begun.clone()).unwrap_or_default(),
         parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
-        has_set_search_path: is_ours && earlier.is_some_and(|ours| ours.has_set_search_path),
+        has_set_search_path: ours.is_some_and(|ours| ours.has_set_search_path),
         ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
     };
     let is_new = existing.is_none() || (is_ours && recorded.is_some_and(|recorded| recorded.oid.is_none()));
@@ -237,7 +276,7 @@ pub async fn ensure_database(
             format!("CREATE DATABASE {name} OWNER {owner}{closed}{}", database.options.creation_clauses()?);
         session.batch("create a database", &make).await?;
         entry.oid = ExistingDatabase::read(session, &database.name).await?.map(|made| made.oid);
-    } else if !has_owner {
+    } else if !has_owner && former_owner.is_none() {
         let give = format!("ALTER DATABASE {name} OWNER TO {owner}");
         session.batch("change the owner of a database", &give).await?;
     }
@@ -246,7 +285,7 @@ pub async fn ensure_database(
     }
     let has_contents = !entry.grants.is_empty() || !entry.begun.is_empty();
     registry.claim(session, uid, entry).await?;
-    Ok(EnsuredDatabase { has_contents, kept_owner })
+    Ok(EnsuredDatabase { has_contents, kept_owner, former_owner })
 }
 
 /// Checks that the wanted owner is the role that the manifest means. `applied` says that it is the owner.
@@ -380,6 +419,11 @@ struct ExistingRole {
 }
 
 impl ExistingRole {
+    /// Whether the role is privileged in the sense of the manual, which includes its own wide rights.
+    fn reaches_beyond_its_objects(&self) -> bool {
+        self.privileged || self.wide_rights.contains(&true)
+    }
+
     async fn read(session: &Session, name: &str) -> Result<Option<Self>, SqlError> {
         const WHAT: &str = "find a role";
         const QUERY: &str = "SELECT oid, rolcanlogin, rolpassword,

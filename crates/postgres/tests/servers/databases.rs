@@ -3,8 +3,13 @@
 //! make by SQL are kept.
 
 mod applications;
+mod edits;
 mod extensions;
+mod groups;
 mod options;
+mod owners;
+mod resources;
+mod series;
 mod tenants;
 
 use std::collections::BTreeSet;
@@ -33,7 +38,7 @@ const ROLE_AND_DATABASE_COUNTS: &str = "SELECT concat_ws(' ', (SELECT count(*) F
 const IS_IN_USE: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE datname = 'shop')";
 
 fn claim(uid: &str, adopt: bool) -> Claim {
-    Claim { uid: uid.to_owned(), adopt, tenant: None }
+    Claim { uid: uid.to_owned(), adopt, tenant: None, generation: None }
 }
 
 pub(crate) fn role(uid: &str, adopt: bool, password: &str) -> RoleSpec {
@@ -496,7 +501,7 @@ each_major!(rights_cover_the_tables_of_another_owner, async |lab| {
     let shop = with_reader(&one).await;
     apply_contents(&one, &reads("reader")).await.unwrap();
     let session = one.session().await;
-    session.sql("CREATE ROLE heir").await;
+    session.sql("CREATE ROLE heir; ALTER DATABASE shop OWNER TO heir").await;
     let heirs = DatabaseSpec { owner: "heir".to_owned(), ..database("d", false) };
     ensure_database(&session, &heirs).await.unwrap();
     apply_contents(&one, &reads("reader")).await.unwrap();

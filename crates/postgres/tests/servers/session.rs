@@ -35,7 +35,7 @@ each_major!(a_verifier_is_never_seen_in_the_list_of_sessions, async |lab| {
     assert!(!sees_a_verifier(&monitor).await);
 
     let role = RoleSpec {
-        claim: Claim { uid: "r".to_owned(), adopt: false, tenant: None },
+        claim: Claim { uid: "r".to_owned(), adopt: false, tenant: None, generation: None },
         name: "shop".to_owned(),
         login: true,
         password: Some(PasswordSpec { verifier: Verifier::new("secret"), generated: true }),

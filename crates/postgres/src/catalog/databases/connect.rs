@@ -40,7 +40,8 @@ pub(super) async fn update(
     for role in entry.connecting.iter().filter(|role| !entry.grants.contains_key(*role) && **role != owner) {
         set_right(session, database, role, false).await?;
     }
-    entry.connecting.retain(|role| entry.grants.contains_key(role));
+    // A role's own right has merged with the owner's, and would leave with that.
+    entry.connecting.retain(|role| entry.grants.contains_key(role) && *role != owner);
     let Some(wanted) = wanted else { return Ok(()) };
     let is_open = wanted == Connect::Public || entry.grants.contains_key(ALL_ROLES);
     set_right(session, database, ALL_ROLES, is_open).await?;
@@ -56,6 +57,15 @@ pub(super) async fn update(
     Ok(())
 }
 
+/// Whether the database's privileges have an entry of the role's own.
+pub(super) async fn has_right(session: &Session, role: &str) -> Result<bool, DatabasesError> {
+    const QUERY: &str = "SELECT EXISTS (
+        SELECT FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba)))
+         WHERE datname = current_database() AND privilege_type = 'CONNECT'
+           AND CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee)::text END = $1)";
+    Ok(session.value(WHAT, QUERY, &[&role]).await?)
+}
+
 /// Returns whether that has changed the role's own entry in the database's privileges.
 async fn set_right(
     session: &Session,
@@ -63,11 +73,7 @@ async fn set_right(
     role: &str,
     wanted: bool,
 ) -> Result<bool, DatabasesError> {
-    const QUERY: &str = "SELECT EXISTS (
-        SELECT FROM pg_database, aclexplode(coalesce(datacl, acldefault('d', datdba)))
-         WHERE datname = current_database() AND privilege_type = 'CONNECT'
-           AND CASE grantee WHEN 0 THEN 'public' ELSE pg_get_userbyid(grantee)::text END = $1)";
-    let differs = session.value::<bool>(WHAT, QUERY, &[&role]).await? != wanted;
+    let differs = has_right(session, role).await? != wanted;
     if differs {
         let (verb, preposition) = if wanted { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
         let (database, role) = (quote_identifier(database)?, quote_identifier(role)?);

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::extensions::ensure_extensions;
-use super::grants::{Grant, revoke_mistaken_grants, update_grants};
+use super::grants::{Grant, update_grants};
 use super::lost_grants::check_grants;
 use super::{Connect, DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
 use crate::server::quoting::quote_identifier;
@@ -32,6 +32,8 @@ pub struct DatabaseContents {
     pub grants: BTreeMap<String, Grant>,
     /// The same as in the database's [`super::Claim`].
     pub tenant: Option<Tenant>,
+    /// The same as in the database's [`super::Claim`].
+    pub generation: Option<i64>,
 }
 
 impl DatabaseContents {
@@ -62,7 +64,6 @@ pub async fn ensure_contents(
     database: &str,
     contents: &DatabaseContents,
 ) -> Result<Option<UnexpectedRole>, DatabasesError> {
-    revoke_mistaken_grants(session, uid, database, contents).await?;
     let schemas = ensure_schemas(session, &contents.schemas).await;
     let extensions = ensure_extensions(session, uid, database, contents).await;
     let grants = ensure_grants(session, uid, database, contents).await;

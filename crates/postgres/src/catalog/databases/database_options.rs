@@ -3,6 +3,8 @@
 //!
 //! Tested by `tests/servers/databases/options.rs`.
 
+use std::collections::BTreeSet;
+
 use super::parameters::{Parameters, update_parameters};
 use super::registry::Registry;
 use super::{DatabaseSpec, DatabasesError, ObjectKind, in_transaction};
@@ -77,7 +79,7 @@ async fn ensure_parameters(session: &Session, database: &DatabaseSpec) -> Result
     let (kind, uid, wanted) = (ObjectKind::Database, &database.claim.uid, &database.options.parameters);
     let mut registry = Registry::read(session).await?;
     let Some(mut entry) = registry.of(uid, kind, &database.name).cloned() else { return Ok(()) };
-    update_parameters(session, (kind, &database.name), &entry.parameters, wanted).await?;
+    update_parameters(session, (kind, &database.name), &entry.parameters, wanted, &BTreeSet::new()).await?;
     // Once a declared path is removed again, the schema `extensions` must be appended anew.
     entry.has_set_search_path &= !wanted.contains_key("search_path");
     entry.parameters.clone_from(wanted);

@@ -1,10 +1,10 @@
 //! Why a role or database is not as its resource says. Users read these messages in the condition `Ready`.
 
 use super::extensions::MAX_CRASHES;
-use super::{EXTENSIONS, ObjectKind, REGISTRY_ROLE, UnexpectedRole};
+use super::{EXTENSIONS, ObjectKind, OwnerObstacle, REGISTRY_ROLE, UnexpectedRole};
 use crate::catalog::roles::RolesError;
 use crate::server::quoting::IdentifierError;
-use crate::server::session::SqlError;
+use crate::server::session::{ConnectError, SqlError};
 
 #[derive(Debug, thiserror::Error)]
 pub enum DatabasesError {
@@ -23,6 +23,24 @@ pub enum DatabasesError {
          make that PostgresRole anew with another name, and name it here"
     )]
     MistakenGroup { group: String, home: String },
+    #[error(
+        "spec.memberOf: no PostgresRole of this namespace has made the role {0:?}, and only a PostgresRole in the \
+         cluster's namespace may join other roles; correct the name, or make that PostgresRole"
+    )]
+    ForeignGroup(String),
+    #[error(
+        "spec.{field}: the role {role:?} does not exist; correct the name, or make a PostgresRole for it"
+    )]
+    MissingRole { field: &'static str, role: String },
+    #[error(
+        "spec.owner: {former:?} keeps the database and its objects, because {obstacle}. Take the edit back, or run as \
+         superuser in this database: {sql}"
+    )]
+    OwnerNotChanged { former: String, obstacle: OwnerObstacle, sql: String },
+    #[error(
+        "spec.owner: SQL has changed objects while they were given to the new owner, so that is tried again"
+    )]
+    OwnerChangeOvertaken,
     #[error(
         "the role {0:?} was not made by a PostgresRole of the same namespace; name one that was in spec.owner"
     )]
@@ -158,6 +176,20 @@ pub enum DatabasesError {
     DamagedRegistry,
     #[error("{}", describe_sql_error(.0))]
     Sql(#[from] SqlError),
+    #[error("cannot connect to the database: {}", describe_connect_error(.0))]
+    Connect(#[from] ConnectError),
+}
+
+impl DatabasesError {
+    /// After a timeout the statement may still run, and the session's next one would wait as long.
+    pub fn leaves_session_idle(&self) -> bool {
+        !matches!(self, Self::Sql(SqlError::Timeout { .. }))
+    }
+}
+
+fn describe_connect_error(error: &ConnectError) -> String {
+    let ConnectError::Failed(source) = error else { return error.to_string() };
+    source.as_db_error().map_or_else(|| source.to_string(), |it| format!("PostgreSQL says: {}", it.message()))
 }
 
 fn describe_sql_error(error: &SqlError) -> String {

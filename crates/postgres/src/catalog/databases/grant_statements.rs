@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::{Access, DatabasesError};
 use crate::server::quoting::quote_identifier;
-use crate::server::session::{Session, column};
+use crate::server::session::{Session, SqlError, column};
 
 /// Statements that grant rights on existing tables, and on those that the owner creates later. With
 /// `team_roles`, only existing tables of these roles and of the owner count.
@@ -69,6 +69,16 @@ async fn relations_of(
     Ok(relations)
 }
 
+/// Which of a role's rights in one schema are revoked.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Revocation<'a> {
+    Everything,
+    /// All but reading.
+    Writing,
+    /// All rights on the tables and sequences of these names.
+    Relations(&'a [String]),
+}
+
 /// Statements that revoke the rights of `role` in `schema`. The role keeps its rights on objects
 /// that it owns, because it must still access them. The pseudo-role `public` (all roles) keeps `USAGE` on the
 /// schema `public`, which PostgreSQL grants by default. With `team_roles`, each owner revokes, and others' objects are left alone.
@@ -78,6 +88,7 @@ pub(super) async fn revoke_statements(
     team_roles: Option<&[u32]>,
     role: &str,
     schema: &str,
+    revocation: Revocation<'_>,
 ) -> Result<Vec<String>, DatabasesError> {
     const WHAT: &str = "find the rights of a role";
     const QUERY: &str = "WITH role AS (SELECT oid FROM pg_roles WHERE rolname = $1::text::name
@@ -102,9 +113,21 @@ pub(super) async fn revoke_statements(
     }
     let rows = session.rows(WHAT, QUERY, &[&role, &schema, &team_roles]).await?;
     let (role, quoted) = (quote_identifier(role)?, quote_identifier(schema)?);
+    let (tables, sequences) = match revocation {
+        Revocation::Writing => ("INSERT, UPDATE, DELETE, TRUNCATE, REFERENCES, TRIGGER", "USAGE, UPDATE"),
+        Revocation::Everything | Revocation::Relations(_) => ("ALL", "ALL"),
+    };
     let mut statements = Vec::new();
     for row in &rows {
         let (kind, name): (String, String) = (column(WHAT, row, 0)?, column(WHAT, row, 1)?);
+        let is_revoked = match revocation {
+            Revocation::Everything => true,
+            Revocation::Writing => kind != "schema",
+            Revocation::Relations(names) => kind != "schema" && names.contains(&name),
+        };
+        if !is_revoked {
+            continue;
+        }
         let name = quote_identifier(&name)?;
         if team_roles.is_some() {
             statements
@@ -112,17 +135,42 @@ pub(super) async fn revoke_statements(
         }
         statements.push(match kind.as_str() {
             "schema" => format!("REVOKE USAGE ON SCHEMA {name} FROM {role}"),
-            "sequence" => format!("REVOKE ALL ON SEQUENCE {quoted}.{name} FROM {role}"),
-            _ => format!("REVOKE ALL ON TABLE {quoted}.{name} FROM {role}"),
+            "sequence" => format!("REVOKE {sequences} ON SEQUENCE {quoted}.{name} FROM {role}"),
+            _ => format!("REVOKE {tables} ON TABLE {quoted}.{name} FROM {role}"),
         });
     }
     statements.push("SET LOCAL ROLE NONE".to_owned());
-    if let Some(owner) = owner {
+    if let Some(owner) = owner.filter(|_| !matches!(revocation, Revocation::Relations(_))) {
         let later = default_privileges_of(owner, &quoted)?;
-        statements.push(format!("{later} REVOKE ALL ON TABLES FROM {role}"));
-        statements.push(format!("{later} REVOKE ALL ON SEQUENCES FROM {role}"));
+        statements.push(format!("{later} REVOKE {tables} ON TABLES FROM {role}"));
+        statements.push(format!("{later} REVOKE {sequences} ON SEQUENCES FROM {role}"));
     }
     Ok(statements)
+}
+
+/// By schema, the tables and sequences that `SET SCHEMA` has moved with rights of `role` on them. Schemas on which the
+/// role itself was granted `USAGE` are left out, because somebody wants it to use them.
+///
+/// PostgreSQL does not record a move. But a move rewrites the relation's dependency on its schema, which then stems
+/// from another transaction than the catalog rows that were written once, at its creation.
+pub(super) async fn find_moved_relations(
+    session: &Session,
+    role: &str,
+) -> Result<Vec<(String, Vec<String>)>, SqlError> {
+    const WHAT: &str = "find the tables that have changed their schema";
+    const QUERY: &str = "
+        WITH role AS (SELECT oid FROM pg_roles WHERE rolname = $1::text::name UNION ALL SELECT 0::oid WHERE $1 = 'public')
+        SELECT nspname::text, array_agg(relname::text)
+          FROM role, pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+          JOIN pg_depend place ON place.classid = c.tableoid AND place.objid = c.oid AND place.refclassid = n.tableoid
+         WHERE c.oid >= 16384 AND role.oid IN (SELECT grantee FROM aclexplode(relacl))
+           AND (role.oid NOT IN (SELECT grantee FROM aclexplode(nspacl)) OR role.oid = 0 AND nspname = 'public')
+           AND NOT place.xmin = coalesce(
+               (SELECT xmin FROM pg_depend WHERE classid = 'pg_type'::regclass AND objid = reltype AND deptype = 'i' LIMIT 1),
+               (SELECT xmin FROM pg_attribute WHERE attrelid = c.oid AND attnum = -1))
+         GROUP BY 1";
+    let rows = session.rows(WHAT, QUERY, &[&role]).await?;
+    rows.iter().map(|row| Ok((column(WHAT, row, 0)?, column(WHAT, row, 1)?))).collect()
 }
 
 /// The owner of a table can name it only with `USAGE` on its schema. One that lacks it gets it for these statements

@@ -3,7 +3,7 @@
 //! The superuser runs the statements, so this module refuses what an ordinary role could not set. No value is
 //! ever set in the agent's own session. Tested by `tests/servers/databases/options.rs`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{DatabasesError, ObjectKind};
 use crate::server::quoting::{quote_identifier, quote_literal, split_names};
@@ -12,17 +12,26 @@ use crate::server::session::Session;
 /// Values by the parameters' names, which are in lower case.
 pub type Parameters = BTreeMap<String, String>;
 
+/// With this parameter, a role's sessions act as one of its groups, which then owns the tables that they create.
+pub(super) const ROLE: &str = "role";
+
 /// `SET` takes one literal for each item of these lists. A single literal would be one name with commas in it.
 const LISTS_OF_NAMES: [&str; 4] =
     ["local_preload_libraries", "search_path", "session_preload_libraries", "temp_tablespaces"];
 
-/// Applies what differs between `before` and `wanted`, so that changes by SQL stay.
+/// Applies what differs between `before` and `wanted`, so that changes by SQL stay. `groups` are the values that
+/// the parameter `role` may have.
 pub(super) async fn update_parameters(
     session: &Session,
     (kind, name): (ObjectKind, &str),
     before: &Parameters,
     wanted: &Parameters,
+    groups: &BTreeSet<String>,
 ) -> Result<(), DatabasesError> {
+    if wanted.get(ROLE).is_some_and(|group| !groups.contains(group)) {
+        let why = "must name a role in spec.memberOf of a PostgresRole; add that role there, or remove the parameter";
+        return Err(DatabasesError::RefusedParameter { parameter: ROLE.to_owned(), why });
+    }
     let alter = format!("ALTER {kind} {}", quote_identifier(name)?);
     let mut statements = Vec::new();
     for parameter in before.keys().filter(|parameter| !wanted.contains_key(*parameter)) {
@@ -30,7 +39,9 @@ pub(super) async fn update_parameters(
     }
     for (parameter, value) in wanted.iter().filter(|(parameter, value)| before.get(*parameter) != Some(value))
     {
-        check_allowed(session, parameter).await?;
+        if parameter != ROLE {
+            check_allowed(session, parameter).await?;
+        }
         statements.push(format!(
             "{alter} SET {} = {}",
             quote_identifier(parameter)?,

@@ -12,7 +12,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Access, DatabasesError, ObjectKind, Parameters};
+use super::granted_schemas::SchemaOids;
+use super::{Access, Attribute, Claim, DatabasesError, ObjectKind, Parameters};
 use crate::catalog::first_system::with_first_system;
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{Session, column};
@@ -97,6 +98,29 @@ pub(super) struct RegistryEntry {
     /// Whether the schema `extensions` was appended to the database's `search_path`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) has_set_search_path: bool,
+    /// The generation of the resource whose rights were last applied, or that an agent has first seen. Agents before
+    /// revision 5 lose this field and the following ones.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) generation: Option<i64>,
+    /// The attributes for which the resource's `false` has been applied.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) denied: BTreeSet<Attribute>,
+    /// The groups in `member_of` that were granted with `ADMIN OPTION`.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) admin_of: BTreeSet<String>,
+    /// The OIDs of the groups in `member_of`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(super) group_oids: BTreeMap<String, u32>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) schema_oids: Option<SchemaOids>,
+}
+
+/// The entry from which a refused resource may take rights away.
+pub(super) struct HeldEntry {
+    /// The UID under which the entry is stored.
+    pub(super) uid: String,
+    pub(super) entry: RegistryEntry,
+    pub(super) is_edited: bool,
 }
 
 impl RegistryEntry {
@@ -123,7 +147,17 @@ impl RegistryEntry {
             inherited: false,
             begun: BTreeMap::new(),
             has_set_search_path: false,
+            generation: None,
+            denied: BTreeSet::new(),
+            admin_of: BTreeSet::new(),
+            group_oids: BTreeMap::new(),
+            schema_oids: None,
         }
+    }
+
+    /// Whether the resource has been edited. What an earlier agent has left unapplied does not count.
+    pub(super) fn is_edited(&self, generation: Option<i64>) -> bool {
+        self.generation.zip(generation).is_some_and(|(applied, wanted)| applied != wanted)
     }
 }
 
@@ -163,6 +197,32 @@ impl Registry {
         self.objects.values().find(|entry| entry.kind == kind && entry.name == name)
     }
 
+    /// The entry of an existing object, if it is that of the claiming resource or of an earlier resource in the same
+    /// namespace.
+    pub(super) fn held_for(
+        &self,
+        claim: &Claim,
+        kind: ObjectKind,
+        name: &str,
+        oid: u32,
+    ) -> Option<HeldEntry> {
+        let is_object =
+            |entry: &RegistryEntry| entry.kind == kind && entry.name == name && entry.oid == Some(oid);
+        let (uid, entry) = self.objects.iter().find(|(_, entry)| is_object(entry))?;
+        let held = |is_edited| HeldEntry { uid: uid.clone(), entry: entry.clone(), is_edited };
+        if *uid == claim.uid {
+            return Some(held(entry.is_edited(claim.generation)));
+        }
+        let namespace = &claim.tenant.as_ref()?.namespace;
+        (entry.namespace.as_ref() == Some(namespace)).then(|| held(entry.generation.is_some()))
+    }
+
+    /// The OIDs of the roles whose resources are not among `uids`.
+    pub(super) fn roles_except(&self, uids: &BTreeSet<&str>) -> Vec<u32> {
+        let others = self.objects.iter().filter(|(uid, _)| !uids.contains(uid.as_str()));
+        others.filter(|(_, entry)| entry.kind == ObjectKind::Role).filter_map(|(_, role)| role.oid).collect()
+    }
+
     /// The OIDs of the roles that belong to `namespace`.
     pub(super) fn roles_of(&self, namespace: &str) -> Vec<u32> {
         let roles = self.objects.values().filter(|entry| entry.kind == ObjectKind::Role);
@@ -182,6 +242,20 @@ impl Registry {
         for (uid, entry) in self.objects.iter_mut().filter(|(_, entry)| entry.namespace.is_none()) {
             entry.namespace = namespaces.get(uid).cloned();
             changed |= entry.namespace.is_some();
+        }
+        if changed { self.write(session).await } else { Ok(()) }
+    }
+
+    /// Gives each entry without a generation the one that `generations` has for its UID.
+    pub(super) async fn add_generations(
+        &mut self,
+        session: &Session,
+        generations: &BTreeMap<String, i64>,
+    ) -> Result<(), DatabasesError> {
+        let mut changed = false;
+        for (uid, entry) in self.objects.iter_mut().filter(|(_, entry)| entry.generation.is_none()) {
+            entry.generation = generations.get(uid).copied();
+            changed |= entry.generation.is_some();
         }
         if changed { self.write(session).await } else { Ok(()) }
     }

@@ -4,9 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::attributes::{Attribute, note_denied, update_attributes};
+use super::memberships::{has_membership_options, update_memberships};
 use super::parameters::{Parameters, update_parameters};
 use super::registry::{Registry, RegistryEntry};
-use super::{Claim, DatabasesError, ExistingRole, Home, ObjectKind, home_of, in_transaction};
+use super::role_withdrawal::withdraw_from_role;
+use super::{Claim, DatabasesError, ExistingRole, ObjectKind, in_transaction};
 use crate::catalog::roles::{check_reserved_roles, ensure_monitor_role};
 use crate::catalog::scram::Verifier;
 use crate::replication::logical_slots::lost::ensure_slots_role;
@@ -35,7 +38,7 @@ pub struct PasswordSpec {
     pub generated: bool,
 }
 
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "the attributes of a role")]
 pub struct RoleOptions {
     pub createdb: bool,
@@ -43,6 +46,10 @@ pub struct RoleOptions {
     pub createrole: bool,
     pub bypassrls: bool,
     pub noinherit: bool,
+    /// The attributes that the manifest switches off. One that it merely leaves out stays if SQL has given it.
+    pub denied: BTreeSet<Attribute>,
+    /// The groups in `member_of` to which the role may add members.
+    pub admin_of: BTreeSet<String>,
     pub connection_limit: Option<i32>,
     pub parameters: Parameters,
 }
@@ -80,8 +87,17 @@ pub async fn read_role_passwords(
 
 /// Creates a role, or applies what has changed in its resource. Returns true if the role should log in, but
 /// its Secret may not work, because a user has set its password or has locked it by SQL.
+///
+/// An edit is first tried as a whole, so that a role that swaps one group for another always has one of them. If
+/// that fails, the role still loses what the edit takes away.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
-    let may_not_work = in_transaction(session, ensure_role_in_transaction(session, role)).await?;
+    let outcome = in_transaction(session, Box::pin(ensure_role_in_transaction(session, role))).await;
+    if outcome.as_ref().is_err_and(DatabasesError::leaves_session_idle)
+        && let Err(error) = Box::pin(withdraw_from_role(session, role)).await
+    {
+        tracing::warn!(resource = role.claim.uid, %error, "cannot revoke the rights that an edit removes");
+    }
+    let may_not_work = outcome?;
     if role.options.createrole {
         check_reserved_roles(session, None).await?;
     }
@@ -93,75 +109,75 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     let name = quote_identifier(&role.name)?;
     let recorded = registry.of(&role.claim.uid, ObjectKind::Role, &role.name).cloned();
     let salt = role.password.as_ref().map(|password| password.verifier.salt_text());
-    let mut statements = Vec::new();
     let existing = ExistingRole::read(session, &role.name).await?;
-    let login = if role.login { "LOGIN" } else { "NOLOGIN" };
     // Apply only what has changed in the resource since the last call. This preserves users' SQL changes.
-    let before = match (&existing, &recorded) {
+    let (mut entry, is_edited) = match (&existing, &recorded) {
         (None, Some(_)) => {
             return Err(DatabasesError::Dropped { kind: ObjectKind::Role, name: role.name.clone() });
         }
         (None, None) => {
             role.claim.check_name(&registry, ObjectKind::Role, &role.name)?;
-            statements.push(format!(
-                "CREATE ROLE {name} {login} NOSUPERUSER NOREPLICATION NOBYPASSRLS NOCREATEDB NOCREATEROLE"
-            ));
-            RegistryEntry {
-                login: Some(role.login),
-                ..RegistryEntry::new(ObjectKind::Role, &role.name, None)
-            }
+            let make =
+                format!("CREATE ROLE {name} NOSUPERUSER NOREPLICATION NOBYPASSRLS NOCREATEDB NOCREATEROLE");
+            session.batch("create a role", &make).await?;
+            let oid = ExistingRole::read(session, &role.name).await?.map(|made| made.oid);
+            (RegistryEntry::new(ObjectKind::Role, &role.name, oid), true)
         }
-        (Some(existing), Some(recorded)) if recorded.oid == Some(existing.oid) => recorded.clone(),
-        (Some(existing), _) => take_over_role(&registry, role, existing)?,
+        (Some(existing), Some(recorded)) if recorded.oid == Some(existing.oid) => {
+            (recorded.clone(), recorded.is_edited(role.claim.generation))
+        }
+        (Some(existing), _) => (take_over_role(&registry, role, existing)?, true),
     };
-    if before.login != Some(role.login) {
-        statements.push(format!("ALTER ROLE {name} {login}"));
-    }
-    prepare_wide_rights(session, role, &before).await?;
-    statements.extend(attribute_changes(&name, &before, &role.options));
-    statements.extend(membership_changes(session, &registry, role, &before).await?);
+    prepare_wide_rights(session, role, &entry).await?;
+    note_denied(session, role, &mut entry, is_edited).await?;
+    update_rights(session, &registry, role, &mut entry).await?;
     let mut stored = existing.and_then(|existing| existing.password);
-    if before.password.is_none()
+    if entry.password.is_none()
         && stored.as_ref().is_some_and(|stored| stored.starts_with("md5"))
         && refuses_md5(session, &role.name).await?
     {
         stored = None;
     }
-    let is_new = |password: &&PasswordSpec| match before.password {
-        Some(_) => before.password != salt,
+    let is_new = |password: &&PasswordSpec| match entry.password {
+        Some(_) => entry.password != salt,
         // Clients may rely on a password that no resource has set, so a generated one does not replace it.
         None => !password.generated || stored.is_none(),
     };
     if let Some(password) = role.password.as_ref().filter(is_new) {
         let verifier = password.verifier.as_str();
-        statements.push(format!("ALTER ROLE {name} PASSWORD {}", quote_literal(verifier)?));
+        let set = format!("ALTER ROLE {name} PASSWORD {}", quote_literal(verifier)?);
+        session.secret_batch("set the password of a role", &set).await?;
         stored = Some(verifier.to_owned());
     }
-    if !statements.is_empty() {
-        session.secret_batch("create a role", &statements.join("; ")).await?;
-    }
-    update_parameters(session, (ObjectKind::Role, &role.name), &before.parameters, &role.options.parameters)
-        .await?;
-    let oid = ExistingRole::read(session, &role.name).await?.map(|existing| existing.oid);
-    let entry = RegistryEntry {
-        login: Some(role.login),
-        namespace: role.claim.namespace(recorded.as_ref()),
-        password: salt.or(before.password),
-        member_of: role.member_of.clone(),
-        createdb: role.options.createdb,
-        replication: role.options.replication,
-        createrole: role.options.createrole,
-        bypassrls: role.options.bypassrls,
-        noinherit: role.options.noinherit,
-        connection_limit: role.options.connection_limit,
-        parameters: role.options.parameters.clone(),
-        ..RegistryEntry::new(ObjectKind::Role, &role.name, oid)
-    };
+    entry.namespace = role.claim.namespace(recorded.as_ref());
+    entry.password = salt.or(entry.password);
+    entry.generation = role.claim.generation.or(entry.generation);
     registry.claim(session, &role.claim.uid, entry).await?;
     let wanted = role.password.as_ref().map(|password| password.verifier.as_str());
     Ok(role.login
         && wanted.is_some()
         && (stored.as_deref() != wanted || is_locked(session, &role.name).await?))
+}
+
+/// Applies the memberships, attributes and parameters that differ between `entry` and `role`, and records them.
+pub(super) async fn update_rights(
+    session: &Session,
+    registry: &Registry,
+    role: &RoleSpec,
+    entry: &mut RegistryEntry,
+) -> Result<(), DatabasesError> {
+    let before = entry.clone();
+    update_attributes(session, role, entry).await?;
+    let group_oids = update_memberships(session, registry, role, &before).await?;
+    let parameters = &role.options.parameters;
+    let object = (ObjectKind::Role, role.name.as_str());
+    update_parameters(session, object, &before.parameters, parameters, &role.member_of).await?;
+    entry.member_of.clone_from(&role.member_of);
+    entry.admin_of.clone_from(&role.options.admin_of);
+    entry.parameters.clone_from(parameters);
+    // Under an older operator, the registry keeps the format of that release.
+    entry.group_oids = role.claim.generation.map(|_| group_oids).unwrap_or_default();
+    Ok(())
 }
 
 /// Sets `NOLOGIN` on the role `name`, but only if it belongs to the resource `uid`.
@@ -175,44 +191,6 @@ pub(super) async fn forbid_login(session: &Session, uid: &str, name: &str) -> Re
         registry.claim(session, uid, RegistryEntry { login: Some(false), ..recorded }).await?;
     }
     Ok(())
-}
-
-async fn membership_changes(
-    session: &Session,
-    registry: &Registry,
-    role: &RoleSpec,
-    before: &RegistryEntry,
-) -> Result<Vec<String>, DatabasesError> {
-    let (name, groups, mut statements) = (quote_identifier(&role.name)?, &before.member_of, Vec::new());
-    let regrants = before.noinherit != role.options.noinherit && has_membership_options(session).await?;
-    let option = if regrants { format!(" WITH INHERIT {}", !role.options.noinherit) } else { String::new() };
-    for group in groups.difference(&role.member_of) {
-        if ExistingRole::read(session, group).await?.is_some() {
-            statements.push(format!("REVOKE {} FROM {name}", quote_identifier(group)?));
-        }
-    }
-    for group in role.member_of.iter().filter(|group| regrants || !groups.contains(*group)) {
-        if ExistingRole::read(session, group)
-            .await?
-            .is_some_and(|group| group.privileged || group.wide_rights.contains(&true))
-        {
-            return Err(DatabasesError::Privileged(group.clone()));
-        }
-        if let Some(tenant) = role.claim.tenant.as_ref().filter(|tenant| tenant.own_roles.contains(group))
-            && let Home::Namespace(home) = home_of(session, registry, tenant, group).await?
-            && home != tenant.namespace
-        {
-            return Err(DatabasesError::MistakenGroup { group: group.clone(), home });
-        }
-        statements.push(format!("GRANT {} TO {name}{option}", quote_identifier(group)?));
-    }
-    Ok(statements)
-}
-
-/// From PostgreSQL 16 on, each membership has its own `INHERIT`, and `CREATEROLE` manages only roles that it administers.
-async fn has_membership_options(session: &Session) -> Result<bool, DatabasesError> {
-    const QUERY: &str = "SELECT current_setting('server_version_num')::int >= 160000";
-    Ok(session.value("read the server's version", QUERY, &[]).await?)
 }
 
 fn given_wide_rights(entry: &RegistryEntry) -> [bool; 3] {
@@ -265,27 +243,6 @@ async fn is_locked(session: &Session, name: &str) -> Result<bool, DatabasesError
     Ok(session.value("find whether a role may log in", QUERY, &[&name]).await?)
 }
 
-/// The statements for the attributes that have changed in the resource. `name` is quoted.
-fn attribute_changes(name: &str, before: &RegistryEntry, wanted: &RoleOptions) -> Vec<String> {
-    let mut statements = Vec::new();
-    for (attribute, before, wanted) in [
-        ("CREATEDB", before.createdb, wanted.createdb),
-        ("REPLICATION", before.replication, wanted.replication),
-        ("CREATEROLE", before.createrole, wanted.createrole),
-        ("BYPASSRLS", before.bypassrls, wanted.bypassrls),
-        ("INHERIT", !before.noinherit, !wanted.noinherit),
-    ] {
-        if before != wanted {
-            statements.push(format!("ALTER ROLE {name} {}{attribute}", if wanted { "" } else { "NO" }));
-        }
-    }
-    if before.connection_limit != wanted.connection_limit {
-        let limit = wanted.connection_limit.unwrap_or(-1);
-        statements.push(format!("ALTER ROLE {name} CONNECTION LIMIT {limit}"));
-    }
-    statements
-}
-
 /// Checks that the resource may take over an existing role. Returns what counts as applied to that role, which
 /// includes the password and the memberships of an earlier resource.
 fn take_over_role(
@@ -313,6 +270,8 @@ fn take_over_role(
         login: Some(existing.login),
         password: salt.filter(|salt| earlier.is_some_and(|earlier| earlier.password.as_ref() == Some(salt))),
         member_of: earlier.map(|earlier| earlier.member_of.clone()).unwrap_or_default(),
+        admin_of: earlier.map(|earlier| earlier.admin_of.clone()).unwrap_or_default(),
+        group_oids: earlier.map(|earlier| earlier.group_oids.clone()).unwrap_or_default(),
         createdb: earlier.is_some_and(|earlier| earlier.createdb),
         replication,
         createrole,

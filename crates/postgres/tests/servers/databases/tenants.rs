@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use postgres::catalog::databases::{
-    Tenant, UnexpectedRole, Verdict, record_namespaces, revoke_mistaken_grants,
+    Tenant, UnexpectedRole, Verdict, record_namespaces, withdraw_from_database,
 };
 use serde_json::Value;
 
@@ -26,8 +26,8 @@ pub(super) fn tenant(namespace: &str, own_roles: &[&str]) -> Tenant {
     }
 }
 
-fn claim_of(uid: &str, tenant: Tenant) -> Claim {
-    Claim { uid: uid.to_owned(), adopt: tenant.namespace == "shop", tenant: Some(tenant) }
+pub(super) fn claim_of(uid: &str, tenant: Tenant) -> Claim {
+    Claim { uid: uid.to_owned(), adopt: tenant.namespace == "shop", tenant: Some(tenant), generation: None }
 }
 
 /// A role without a password, as the operator requests it first.
@@ -83,6 +83,12 @@ async fn rights(inside: &Session, role: &str) -> String {
     inside.value("read rights", QUERY, &[&role]).await.unwrap()
 }
 
+/// What the agent does after any error of Team A's database.
+async fn withdraw(member: &PgMember, uid: &str, contents: &DatabaseContents) {
+    let enter = || Session::open_database(&member.layout, "cards", TIMEOUT);
+    withdraw_from_database(&member.session().await, enter, &cards("team-a", uid), contents).await.unwrap();
+}
+
 fn refused<T: std::fmt::Debug>(outcome: Result<T, DatabasesError>) -> UnexpectedRole {
     match outcome {
         Err(DatabasesError::UnexpectedRole(role)) => role,
@@ -127,7 +133,8 @@ each_major!(a_grant_reaches_a_role_of_another_namespace_only_if_it_names_that_na
     assert_eq!(rights(&inside, "reports").await, "cards");
     // A mistaken grant is revoked even if the rest of the resource fails.
     let failing = [("reports", Access::Read, None), ("missing", Access::Read, None)];
-    assert!(matches!(apply(&["reports"], &failing).await, Err(DatabasesError::Sql(_))));
+    assert!(matches!(apply(&["reports"], &failing).await, Err(DatabasesError::MissingRole { .. })));
+    withdraw(&one, "d", &granting(tenant("team-a", &["reports"]), &failing)).await;
     assert_eq!(rights(&inside, "reports").await, "");
 });
 
@@ -380,7 +387,7 @@ each_major!(objects_and_passwords_of_the_second_release_outlive_an_upgrade, asyn
 
     // Team A has a refused PostgresRole `reports`, but none for `audit`.
     assert_eq!(rights(&inside, "reports").await, "cards");
-    revoke_mistaken_grants(&inside, &uid, "cards", &contents).await.unwrap();
+    withdraw(&one, &uid, &contents).await;
     inside.sql("SET ROLE cards; CREATE TABLE public.later (); RESET ROLE").await;
     assert_eq!([rights(&inside, "reports").await, rights(&inside, "audit").await], ["", "cards+ later+"]);
     assert_eq!(refused(ensure_contents(&inside, &uid, "cards", &contents).await).role, "reports");
@@ -436,6 +443,7 @@ each_major!(a_team_updates_an_extension_of_its_earlier_owner_and_of_no_other_rol
     };
     apply("hstore", "1.7").await.unwrap();
     ensure_role(&session, &role_of("team-a", "next", "next")).await.unwrap();
+    session.sql("ALTER DATABASE cards OWNER TO next").await;
     ensure_database(&session, &DatabaseSpec { owner: "next".to_owned(), ..cards("team-a", "d") })
         .await
         .unwrap();

@@ -1,0 +1,152 @@
+//! Applies an edit of `spec.owner`: the new owner gets the database and what the former owner has in it, in one
+//! transaction. `REASSIGN OWNED` will not do, because it also moves the role's other databases.
+//!
+//! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/series.rs`.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use super::default_privileges::move_default_privileges;
+use super::grants::{revoke_from_owners, update_grants};
+use super::owned_objects::{OwnedObjects, most_objects};
+use super::registry::Registry;
+use super::{
+    DatabaseContents, DatabaseSpec, DatabasesError, ExistingRole, Home, ObjectKind, Verdict, home_of,
+    in_transaction,
+};
+use crate::server::quoting::quote_identifier;
+use crate::server::session::{Session, SqlError};
+
+const WHAT: &str = "change the owner of a database";
+
+/// Why the objects of a database's former owner are not moved.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum OwnerObstacle {
+    OtherNamespace(String),
+    /// Views, triggers and index expressions would run with the rights of the privileged role, or without them.
+    Privileged(String),
+    /// Whoever may call such a function would get the rights of the new owner.
+    SecurityDefiner(String),
+    /// An edit back would move those objects as well.
+    OwnsObjects(String),
+    TooManyObjects(usize),
+}
+
+impl fmt::Display for OwnerObstacle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::OtherNamespace(role) => write!(f, "the role {role:?} is not known to be of this namespace"),
+            Self::Privileged(role) => write!(f, "the role {role:?} is privileged"),
+            Self::SecurityDefiner(function) => write!(f, "the function {function} is SECURITY DEFINER"),
+            Self::OwnsObjects(role) => write!(f, "the role {role:?} owns objects in the database already"),
+            Self::TooManyObjects(most) => {
+                write!(f, "max_locks_per_transaction lets one transaction move only {most}")
+            }
+        }
+    }
+}
+
+/// `session` must be connected to the database. If `former` has no objects there, nothing is refused.
+pub(super) async fn change_owner(
+    session: &Session,
+    database: &DatabaseSpec,
+    former: &str,
+    contents: &DatabaseContents,
+) -> Result<(), DatabasesError> {
+    in_transaction(session, async {
+        let uid = &database.claim.uid;
+        let most = most_objects(session).await?;
+        let objects = OwnedObjects::read(session, former, most).await?;
+        let give = format!(
+            "ALTER DATABASE {} OWNER TO {}",
+            quote_identifier(&database.name)?,
+            quote_identifier(&database.owner)?
+        );
+        let obstacle = find_obstacle(session, database, former, &objects, most).await?;
+        let moves = obstacle.is_none();
+        if let Some(obstacle) = obstacle.filter(|_| !objects.is_empty()) {
+            let sql = objects.advice(session, former, &database.owner, &give).await?;
+            return Err(DatabasesError::OwnerNotChanged { former: former.to_owned(), obstacle, sql });
+        }
+        // PostgreSQL merges what these two roles were granted into the owner's own rights.
+        let owners = BTreeSet::from([former, database.owner.as_str()]);
+        revoke_from_owners(session, uid, &database.name, contents, &owners).await?;
+        if moves {
+            objects.give_to(session, &database.owner).await?;
+            move_default_privileges(session, former, &database.owner).await?;
+            check_moved(session, former, &database.owner, &objects, most).await?;
+            record_owner(session, database).await?;
+        }
+        session.batch(WHAT, &give).await?;
+        let unexpected = update_grants(session, uid, &database.name, contents).await?;
+        let refused = unexpected.into_iter().find(|role| role.verdict != Verdict::Kept);
+        refused.map_or(Ok(()), |role| Err(DatabasesError::UnexpectedRole(role)))
+    })
+    .await
+}
+
+async fn find_obstacle(
+    session: &Session,
+    database: &DatabaseSpec,
+    former: &str,
+    objects: &OwnedObjects,
+    most: usize,
+) -> Result<Option<OwnerObstacle>, DatabasesError> {
+    let new = &database.owner;
+    if ExistingRole::read(session, new).await?.is_none() {
+        return Err(DatabasesError::MissingRole { field: "owner", role: new.clone() });
+    }
+    let registry = Registry::read(session).await?;
+    for role in [former, new] {
+        if ExistingRole::read(session, role).await?.is_some_and(|role| role.reaches_beyond_its_objects()) {
+            return Ok(Some(OwnerObstacle::Privileged(role.to_owned())));
+        }
+        let is_own = match &database.claim.tenant {
+            Some(tenant) => home_of(session, &registry, tenant, role).await? == Home::of(tenant),
+            None => false,
+        };
+        if !is_own {
+            return Ok(Some(OwnerObstacle::OtherNamespace(role.to_owned())));
+        }
+    }
+    if let Some(function) = find_security_definer(session, former).await? {
+        return Ok(Some(OwnerObstacle::SecurityDefiner(function)));
+    }
+    if !OwnedObjects::read(session, new, 0).await?.is_empty() {
+        return Ok(Some(OwnerObstacle::OwnsObjects(new.clone())));
+    }
+    Ok((objects.len() > most).then_some(OwnerObstacle::TooManyObjects(most)))
+}
+
+async fn find_security_definer(session: &Session, role: &str) -> Result<Option<String>, SqlError> {
+    const QUERY: &str =
+        "SELECT min(p.oid::regprocedure::text) FROM pg_proc p JOIN pg_roles r ON r.oid = proowner
+                          WHERE prosecdef AND rolname = $1::text::name";
+    session.value("find SECURITY DEFINER functions", QUERY, &[&role]).await
+}
+
+/// The statements name the objects, and the application can rename a schema or change a function after they were
+/// listed. Without this check, the superuser could hand over somebody else's table of the same name.
+async fn check_moved(
+    session: &Session,
+    former: &str,
+    new: &str,
+    listed: &OwnedObjects,
+    most: usize,
+) -> Result<(), DatabasesError> {
+    let is_as_listed = OwnedObjects::read(session, new, most).await?.is_subset(listed)
+        && OwnedObjects::read(session, former, 0).await?.is_empty()
+        && find_security_definer(session, new).await?.is_none();
+    if is_as_listed { Ok(()) } else { Err(DatabasesError::OwnerChangeOvertaken) }
+}
+
+/// The default privileges of `grants` have moved, so the other roles in it need not lose and regain their rights.
+async fn record_owner(session: &Session, database: &DatabaseSpec) -> Result<(), DatabasesError> {
+    let uid = &database.claim.uid;
+    let mut registry = Registry::read(session).await?;
+    let Some(mut entry) = registry.of(uid, ObjectKind::Database, &database.name).cloned() else {
+        return Ok(());
+    };
+    entry.owner = Some(database.owner.clone());
+    registry.claim(session, uid, entry).await
+}
