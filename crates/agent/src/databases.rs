@@ -1,6 +1,7 @@
 //! Tracks the last attempt to apply PostgresRole and PostgresDatabase resources, and schedules the next one.
 
 pub(crate) mod apply;
+mod specs;
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -17,6 +18,9 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval if nothing has changed and nothing was refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
+/// The version of the list while no resource refers to the cluster. Roles of earlier resources may still exist.
+pub(crate) const NO_LIST: &str = "";
+
 #[derive(Debug, Default)]
 pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
 
@@ -31,6 +35,7 @@ struct LastAttempt {
     refused: Vec<String>,
     /// If the attempt ran out of time: what it worked on, and the results of the objects that it reached.
     unfinished: Option<((u64, String), Vec<Applied>)>,
+    roles_without_resource: Arc<Vec<String>>,
 }
 
 impl ManagedDatabases {
@@ -56,17 +61,23 @@ impl ManagedDatabases {
 
     /// Returns the wanted objects in the order in which they are tried:
     /// 1. databases to drop, then roles to drop;
-    /// 2. roles to create, then databases to create, because a database needs its owner;
-    /// 3. objects that were refused last time, because a refusal can take seconds and would delay the rest.
+    /// 2. resources that the operator refuses, which only lose rights;
+    /// 3. roles to create, groups before their members, then databases to create, because a database needs its owner;
+    /// 4. objects that were refused last time, because a refusal can take seconds and would delay the rest.
     pub(crate) fn in_order<'a>(&self, wanted: &'a WantedObjects) -> Vec<WantedObject<'a>> {
         let roles = |drop: bool| {
-            wanted.roles.iter().filter(move |role| role.mark.drop == drop).map(WantedObject::Role)
+            let mut roles: Vec<_> = wanted.roles.iter().filter(|role| role.mark.drop == drop).collect();
+            roles
+                .sort_by_key(|role| !wanted.roles.iter().any(|member| member.member_of.contains(&role.name)));
+            roles.into_iter().map(WantedObject::Role)
         };
         let databases = |drop: bool| {
             wanted.databases.iter().filter(move |one| one.mark.drop == drop).map(WantedObject::Database)
         };
-        let mut all: Vec<_> =
-            databases(true).chain(roles(true)).chain(roles(false)).chain(databases(false)).collect();
+        let mut all: Vec<_> = databases(true).chain(roles(true)).collect();
+        all.extend(wanted.refused_roles.iter().map(WantedObject::RefusedRole));
+        all.extend(wanted.refused_databases.iter().map(WantedObject::RefusedDatabase));
+        all.extend(roles(false).chain(databases(false)));
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         all.sort_by_key(|object| last.refused.iter().position(|uid| *uid == object.mark().uid));
         all
@@ -88,7 +99,17 @@ impl ManagedDatabases {
             report: Arc::new(report),
             refused,
             unfinished: None,
+            roles_without_resource: Arc::clone(&last.roles_without_resource),
         };
+    }
+
+    pub(crate) fn roles_without_resource(&self) -> Arc<Vec<String>> {
+        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).roles_without_resource)
+    }
+
+    pub(crate) fn set_roles_without_resource(&self, mut roles: Vec<String>) {
+        roles.truncate(Applied::MOST);
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).roles_without_resource = Arc::new(roles);
     }
 
     /// Call this after [`Self::set_outcome`], so that the next attempt does not begin with the same objects.
@@ -107,13 +128,15 @@ impl ManagedDatabases {
 pub(crate) enum WantedObject<'a> {
     Role(&'a WantedRole),
     Database(&'a WantedDatabase),
+    RefusedRole(&'a WantedRole),
+    RefusedDatabase(&'a WantedDatabase),
 }
 
 impl<'a> WantedObject<'a> {
     pub(crate) fn mark(self) -> &'a Mark {
         match self {
-            Self::Role(role) => &role.mark,
-            Self::Database(database) => &database.mark,
+            Self::Role(role) | Self::RefusedRole(role) => &role.mark,
+            Self::Database(database) | Self::RefusedDatabase(database) => &database.mark,
         }
     }
 }

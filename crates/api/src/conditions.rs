@@ -64,6 +64,8 @@ pub mod types {
     pub const DATABASE_DECLARED: &str = "DatabaseDeclared";
     /// On a PostgresDatabase: true while a role keeps its rights although the spec does not name its namespace.
     pub const ROLE_OF_OTHER_NAMESPACE: &str = "RoleOfOtherNamespace";
+    /// On a PostgresRole or PostgresDatabase: true while a role has other rights than the spec gives, which the primary does not change by itself.
+    pub const RIGHTS_DIFFER: &str = "RightsDiffer";
     /// True while the superuser can log in over the network although the spec does not ask for that.
     pub const SUPERUSER_OVER_NETWORK: &str = "SuperuserOverNetwork";
     /// True if `bootstrap.restore` was not carried out, because the cluster already had data.
@@ -146,7 +148,7 @@ pub mod reasons {
     /// The standby site has other passwords than the active site, and would set them when it takes over.
     pub const CHANGED_BY_TAKEOVER: &str = "ChangedByTakeover";
     /// An access that the spec does not ask for stays, because existing clients may depend on it: the
-    /// superuser's login over the network, or the rights of another namespace's role.
+    /// superuser's login over the network, the rights of another namespace's role, or rights that differ from a spec.
     pub const KEPT_FROM_BEFORE: &str = "KeptFromBefore";
     /// Nothing says where the superuser could log in from before, so it logs in only inside the pods.
     pub const SUPERUSER_KEPT_LOCAL: &str = "SuperuserKeptLocal";

@@ -3,8 +3,6 @@
 //! The operator lists all roles and databases of a cluster in [`WantedObjects`]. The leader's agent creates
 //! them in PostgreSQL and reports each result as an [`Applied`].
 
-#![expect(clippy::struct_excessive_bools, reason = "the attributes of a role, also in derived code")]
-
 use std::collections::BTreeMap;
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -19,8 +17,8 @@ mod schemas;
 mod secret_template;
 
 pub use agent_interface::{
-    Applied, ComingPassword, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects,
-    WantedPassword, WantedRole,
+    Applied, ComingPassword, DeniedAttribute, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase,
+    WantedObjects, WantedPassword, WantedRole,
 };
 pub use reserved_names::{Kind, group_refusal};
 pub use schemas::Schema;
@@ -91,29 +89,36 @@ pub struct PostgresRoleSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret_template: Option<SecretTemplate>,
 
-    /// Roles whose privileges this role inherits, such as `pg_read_all_data`.
+    /// Roles whose privileges this role inherits, such as `pg_read_all_data`. Outside the cluster's namespace, only
+    /// those that a PostgresRole of the same namespace has made.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 63), regex(pattern = NAME_PATTERN)))]
     pub member_of: Vec<String>,
 
+    /// Like `memberOf`, and this role may also add other roles to them (`ADMIN OPTION`). Only in the cluster's
+    /// namespace.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 32), inner(length(min = 1, max = 63), regex(pattern = NAME_PATTERN)))]
+    pub admin_of: Vec<String>,
+
     /// Whether the role may create databases. Only for a PostgresRole in the cluster's namespace.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub createdb: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub createdb: Option<bool>,
 
     /// Whether the role may use logical replication slots. It can then read all data and password hashes, so this
     /// is only for a PostgresRole in the cluster's namespace. Its Secret's `host` is never the session proxy.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub replication: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replication: Option<bool>,
 
     /// Whether the role may create roles, and manage those. Needs PostgreSQL 16. Only in the cluster's namespace.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub createrole: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub createrole: Option<bool>,
 
     /// Whether the role bypasses row security. Only in the cluster's namespace.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub bypassrls: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bypassrls: Option<bool>,
 
-    /// If false, the role has the rights of `memberOf` only after `SET ROLE`. Only in the cluster's namespace.
+    /// If false, the role has the rights of `memberOf` only after `SET ROLE`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub inherit: Option<bool>,
 
@@ -123,7 +128,7 @@ pub struct PostgresRoleSpec {
     pub connection_limit: Option<i32>,
 
     /// Parameters for the role's new sessions, such as `search_path` or `statement_timeout`. Only those that
-    /// an ordinary role may set.
+    /// an ordinary role may set. With `role`, the sessions act as that role of `memberOf`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = MAX_PARAMETERS))]
     pub parameters: BTreeMap<String, Scalar>,
@@ -177,7 +182,8 @@ pub struct PostgresDatabaseSpec {
     #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub name: Option<String>,
 
-    /// The role that owns the database, by its name in PostgreSQL.
+    /// The role that owns the database, by its name in PostgreSQL. After an edit, the new owner also gets the former
+    /// owner's objects in this database.
     #[schemars(length(min = 1, max = 63), regex(pattern = NAME_PATTERN))]
     pub owner: String,
 
@@ -212,7 +218,7 @@ pub struct PostgresDatabaseSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect: Option<Connect>,
 
-    /// Schemas that the owner creates. None is ever dropped or given to another role.
+    /// Schemas that the owner creates. None is ever dropped, or taken from another role.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["name".into()]))]
@@ -244,14 +250,33 @@ impl PostgresRoleSpec {
     /// The fields that are set and that older agents would ignore, with what each needs.
     pub fn option_fields(&self) -> Vec<(&'static str, Capability)> {
         names_of_set([
-            ("spec.createdb", Capability::ObjectOptions, self.createdb),
+            ("spec.createdb", Capability::ObjectOptions, self.createdb == Some(true)),
             ("spec.connectionLimit", Capability::ObjectOptions, self.connection_limit.is_some()),
             ("spec.parameters", Capability::ObjectOptions, !self.parameters.is_empty()),
-            ("spec.replication", Capability::ReplicationRoles, self.replication),
-            ("spec.createrole", Capability::Schemas, self.createrole),
-            ("spec.bypassrls", Capability::Schemas, self.bypassrls),
+            ("spec.replication", Capability::ReplicationRoles, self.replication == Some(true)),
+            ("spec.createrole", Capability::Schemas, self.createrole == Some(true)),
+            ("spec.bypassrls", Capability::Schemas, self.bypassrls == Some(true)),
             ("spec.inherit", Capability::Schemas, self.inherit == Some(false)),
+            ("spec.adminOf", Capability::EditedRights, !self.admin_of.is_empty()),
         ])
+    }
+
+    /// `memberOf` and `adminOf`, each role once.
+    pub fn groups(&self) -> Vec<String> {
+        let more = self.admin_of.iter().filter(|group| !self.member_of.contains(group));
+        self.member_of.iter().chain(more).cloned().collect()
+    }
+
+    /// The attributes that the spec switches off, as opposed to leaving them out.
+    pub fn denied_attributes(&self) -> Vec<DeniedAttribute> {
+        let attributes = [
+            (DeniedAttribute::Createdb, self.createdb),
+            (DeniedAttribute::Replication, self.replication),
+            (DeniedAttribute::Createrole, self.createrole),
+            (DeniedAttribute::Bypassrls, self.bypassrls),
+            (DeniedAttribute::Noinherit, self.inherit.map(|inherit| !inherit)),
+        ];
+        attributes.into_iter().filter(|(_, value)| *value == Some(false)).map(|(it, _)| it).collect()
     }
 }
 
@@ -429,6 +454,7 @@ pub struct ObjectStatus {
     /// role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
     /// that a role has rights in the database although the spec does not name that role's namespace.
     /// `PasswordSuspicious`, `SecretKeysMissing` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
+    /// `RightsDiffer` means that a role has other rights than the spec gives.
     /// `Stalled` means that the spec must be corrected.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 8))]

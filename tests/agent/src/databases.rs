@@ -105,9 +105,41 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         other => Err(other.to_string()),
     })
     .await?;
+    refuse_and_remove_role(cluster, wanted).await?;
     let log = cluster.member("pg-1").log(true);
     anyhow::ensure!(!log.contains("SCRAM"), "a verifier is in the log");
     Ok(())
+}
+
+/// An edit that the operator refuses takes `CREATEDB` away. Then the resource is gone, as after a restore.
+async fn refuse_and_remove_role(cluster: &TestCluster, mut wanted: WantedObjects) -> anyhow::Result<()> {
+    const ATTRIBUTES: &str =
+        "SELECT concat_ws(' ', rolcreatedb, rolconnlimit) FROM pg_roles WHERE rolname = 'shop'";
+    wanted.roles =
+        vec![WantedRole { mark: Mark { digest: "2".to_owned(), ..mark("r2") }, ..role("r2", "shop") }];
+    wanted.generations = [("r2".to_owned(), 1)].into();
+    request_objects(cluster, &wanted, "fourth");
+    until("the first generation", || reports(cluster, "pg-1", &json!([{"uid": "r2", "digest": "2"}])))
+        .await?;
+    wanted.roles.clear();
+    wanted.refused_roles = vec![WantedRole { createdb: false, connection_limit: None, ..role("r2", "shop") }];
+    wanted.generations = [("r2".to_owned(), 2)].into();
+    request_objects(cluster, &wanted, "fifth");
+    until("the refused edit", || reports(cluster, "pg-1", &json!([{"uid": "r2", "digest": "1"}]))).await?;
+    let session = Session::open(&cluster.member("pg-1").layout, objects::LONG_TIMEOUT).await?;
+    let attributes: String = session.value("read the attributes", ATTRIBUTES, &[]).await?;
+    anyhow::ensure!(attributes == "f 5", "the attributes are {attributes}");
+    let listed = || cluster.status_from("pg-1").map(|status| status["rolesWithoutResource"].clone());
+    anyhow::ensure!(listed() == Ok(Value::Null), "a refused resource still declares its role");
+
+    let mut map = cluster.api.get("configmaps", &names::settings(CLUSTER)).unwrap();
+    map["data"].as_object_mut().unwrap().remove(names::DATABASES_KEY);
+    cluster.api.put("configmaps", map);
+    until("the role is listed", || match listed()? {
+        roles if roles == json!(["shop"]) => Ok(()),
+        other => Err(other.to_string()),
+    })
+    .await
 }
 
 pub(crate) fn mark(uid: &str) -> Mark {

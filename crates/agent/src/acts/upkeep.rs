@@ -48,12 +48,14 @@ pub(crate) fn next_upkeep(
     let databases = || {
         let Postgres::Primary(primary) = &view.postgres else { return false };
         let serves = primary.gate == Gate::Open;
-        let wanted = context.cluster_config.get().databases.filter(|_| serves);
-        wanted.is_some_and(|version| {
-            context.databases.is_due(run, &version, times.last_start(Upkeep::Databases), now)
-        })
+        let begun = times.last_start(Upkeep::Databases);
+        serves && context.databases.is_due(run, &databases_version(context), begun, now)
     };
     first.or(due.then_some(Upkeep::Inspect)).or_else(|| databases().then_some(Upkeep::Databases))
+}
+
+fn databases_version(context: &Context) -> String {
+    context.cluster_config.get().databases.unwrap_or_else(|| crate::databases::NO_LIST.to_owned())
 }
 
 /// Whether the agent puts WAL into `pg_wal`, so that the log keeps growing without an upstream.
@@ -200,7 +202,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
         Upkeep::Succession => gate::close_for_switchover(context).await,
         Upkeep::Inspect => inspect_server(context).await,
         Upkeep::Databases => {
-            let Some(version) = context.cluster_config.get().databases else { return Ok(()) };
+            let version = databases_version(context);
             let databases = DatabasesContext {
                 databases: &context.databases,
                 extension_images_pending: context.settings()?.extension_images_pending,

@@ -7,27 +7,26 @@
 //! This maintenance task has the lowest priority and waits until the gate is open, so it delays no client.
 //! The task is safe to cancel at any await: the next attempt completes the work (see `postgres::catalog::databases`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use api::databases::{Applied, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedRole};
-use api::{LocaleProvider, Scalar, names};
+use api::databases::{Applied, FORMAT, Mark, WantedDatabase, WantedObjects, WantedRole};
+use api::names;
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::catalog::databases::{
-    Access, Claim, CollationProvider, Connect, DatabaseContents, DatabaseOptions, DatabaseSpec,
-    DatabasesError, Extension, Grant, Locale, Parameters, PasswordSpec, RoleOptions, RoleSpec, Tenant,
-    drop_database, drop_role, ensure_contents, ensure_database, ensure_database_options, ensure_role,
-    list_in_extensions, record_namespaces, revoke_mistaken_grants, wait_until_unused,
+    Claim, DatabaseContents, DatabasesError, Difference, apply_database, drop_database, drop_role,
+    ensure_role, list_roles_without_resource, read_role_differences, record_generations, record_namespaces,
+    wait_until_unused, withdraw_from_database, withdraw_from_role,
 };
-use postgres::catalog::scram::Verifier;
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
 use postgres::settings::SUPERUSER;
 use postgres::{Layout, Session};
 
 use crate::clock;
-use crate::databases::{ManagedDatabases, WantedObject};
+use crate::databases::specs::{claim, contents_of, database_of, role_of};
+use crate::databases::{ManagedDatabases, NO_LIST, WantedObject};
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -46,17 +45,25 @@ pub(crate) struct DatabasesContext<'a> {
     pub(crate) is_paused: bool,
 }
 
-/// `run` identifies the run of PostgreSQL, and `version` is the digest of the list.
+/// `run` identifies the run of PostgreSQL, and `version` is the digest of the list, or [`NO_LIST`].
 pub(crate) async fn apply_databases(
     context: DatabasesContext<'_>,
     run: u64,
     version: String,
 ) -> anyhow::Result<()> {
-    let wanted = read_wanted(context.calls, context.namespace, context.cluster).await?;
+    let mut wanted = WantedObjects::default();
+    if version != NO_LIST {
+        wanted = read_wanted(context.calls, context.namespace, context.cluster).await?;
+    }
     let mut session = ReusedSession { layout: context.layout, open: None };
     let namespaces = wanted.namespaces.as_ref();
     if let Some(namespaces) = namespaces {
-        match record_namespaces(session.get().await?, &namespaces.of_resources).await {
+        let open = session.get().await?;
+        let recorded = async {
+            record_namespaces(open, &namespaces.of_resources).await?;
+            record_generations(open, &wanted.generations).await
+        };
+        match recorded.await {
             // Each resource reports a damaged registry.
             Ok(()) | Err(DatabasesError::DamagedRegistry) => {}
             Err(error) => return Err(error.into()),
@@ -85,11 +92,16 @@ pub(crate) async fn apply_databases(
             }
             continue;
         }
-        let claim = claim(object.mark(), namespaces, has_rival(&wanted, &object));
+        let claim = claim(&wanted, &object);
         tried.push(match object {
-            WantedObject::Role(role) => ensure_wanted_role(&mut session, role, claim).await?,
+            WantedObject::Role(role) => Box::pin(ensure_wanted_role(&mut session, role, claim)).await?,
+            WantedObject::RefusedRole(role) => Box::pin(withdraw_role(&mut session, role, claim)).await?,
+            WantedObject::RefusedDatabase(database) => {
+                let contents = contents_of(database, &claim, namespaces, &withheld);
+                Box::pin(withdraw_database(&mut session, database, claim, contents)).await?
+            }
             WantedObject::Database(database) => {
-                let contents = contents_of(database, claim.tenant.clone(), namespaces, &withheld);
+                let contents = contents_of(database, &claim, namespaces, &withheld);
                 let applied =
                     Box::pin(ensure_wanted_database(&mut session, database, claim, contents)).await?;
                 Applied {
@@ -103,7 +115,25 @@ pub(crate) async fn apply_databases(
     if is_late {
         context.databases.keep_unfinished(attempt, tried);
     }
+    match find_roles_without_resource(&mut session, &wanted).await {
+        Ok(Some(roles)) => context.databases.set_roles_without_resource(roles),
+        Ok(None) => {}
+        Err(error) => tracing::warn!(%error, "cannot list the roles that have no PostgresRole"),
+    }
     Ok(())
+}
+
+/// Returns `None` while the operator cannot read all resources.
+async fn find_roles_without_resource(
+    session: &mut ReusedSession<'_>,
+    wanted: &WantedObjects,
+) -> anyhow::Result<Option<Vec<String>>> {
+    if wanted.namespaces.as_ref().is_some_and(|namespaces| namespaces.incomplete) {
+        return Ok(None);
+    }
+    let named = wanted.namespaces.iter().flat_map(|namespaces| namespaces.of_resources.keys());
+    let resources = named.chain(wanted.roles.iter().map(|role| &role.mark.uid)).map(String::as_str).collect();
+    Ok(Some(list_roles_without_resource(session.get().await?, &resources).await?))
 }
 
 /// Returns `None` if the cluster is paused, or if the operator has withdrawn the drop since the attempt began.
@@ -143,12 +173,15 @@ async fn ensure_wanted_role(
     claim: Claim,
 ) -> anyhow::Result<Applied> {
     let mark = &role.mark;
-    let outcome = match role_of(role, claim) {
-        Ok(role) => ensure_role(session.get().await?, &role).await,
+    let spec = match role_of(role, claim) {
+        Ok(spec) => spec,
         Err(why) => return Ok(Applied { error: Some(why), ..applied(mark) }),
     };
+    let outcome = ensure_role(session.get().await?, &spec).await;
     let other_password = matches!(outcome, Ok(true));
-    Ok(Applied { other_password, ..session.report_outcome(mark, outcome)? })
+    let report = session.report_outcome(mark, outcome)?;
+    let differences = read_role_differences(session.get().await?, &spec).await.unwrap_or_default();
+    Ok(Applied { other_password, differences: describe(&differences, &spec.claim), ..report })
 }
 
 async fn ensure_wanted_database(
@@ -157,51 +190,50 @@ async fn ensure_wanted_database(
     claim: Claim,
     contents: DatabaseContents,
 ) -> anyhow::Result<Applied> {
-    let mark = &database.mark;
     let spec = database_of(database, claim);
-    let outcome = ensure_database(session.get().await?, &spec).await;
-    // The contents use a separate, single-use session, because the database's owner is not trusted.
     let layout = session.layout;
     let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
-    let ensured = match outcome {
-        Ok(ensured) => ensured,
-        Err(error) => {
-            let is_about_owner =
-                matches!(error, DatabasesError::ForeignOwner(_) | DatabasesError::UnexpectedRole(_));
-            // The database may not exist. The resource is tried again anyway, because it is refused.
-            if is_about_owner
-                && !contents.grants.is_empty()
-                && let Ok(inside) = enter().await
-                && let Err(error) =
-                    revoke_mistaken_grants(&inside, &mark.uid, &database.name, &contents).await
-            {
-                tracing::warn!(resource = mark.uid, %error, "cannot revoke the rights of another namespace's role");
-            }
-            return session.report_outcome::<()>(mark, Err(error));
-        }
-    };
-    // The parameters come first, because the extensions depend on `search_path`.
-    let options = ensure_database_options(session.get().await?, &spec).await;
-    let report = session.report_outcome(mark, options)?;
-    let kept_grant = async {
-        if !ensured.has_contents && contents.is_empty() {
-            return anyhow::Ok((None, None));
-        }
-        let inside = enter().await?;
-        let kept_grant = ensure_contents(&inside, &mark.uid, &database.name, &contents).await?;
-        Ok((kept_grant, list_in_extensions(&inside).await?))
-    };
-    Ok(match kept_grant.await {
-        Ok((kept_grant, in_extensions)) => {
-            let unexpected_role = ensured.kept_owner.or(kept_grant).map(|role| truncated(&role));
-            Applied { unexpected_role, in_extensions: in_extensions.as_ref().map(truncated), ..report }
-        }
-        Err(error) => Applied { error: report.error.or_else(|| Some(truncated(&error))), ..applied(mark) },
+    let outcome = apply_database(session.get().await?, enter, &spec, &contents).await;
+    let done = outcome.result.as_ref().ok();
+    Ok(Applied {
+        unexpected_role: done.and_then(|done| done.kept_role.as_ref()).map(truncated),
+        in_extensions: done.and_then(|done| done.in_extensions.as_ref()).map(truncated),
+        differences: describe(&outcome.differences, &spec.claim),
+        ..session.report_outcome(&database.mark, outcome.result)?
     })
 }
 
+async fn withdraw_role(
+    session: &mut ReusedSession<'_>,
+    role: &WantedRole,
+    claim: Claim,
+) -> anyhow::Result<Applied> {
+    let spec = role_of(role, claim).map_err(anyhow::Error::msg)?;
+    let outcome = withdraw_from_role(session.get().await?, &spec).await;
+    session.report_outcome(&role.mark, outcome)
+}
+
+async fn withdraw_database(
+    session: &mut ReusedSession<'_>,
+    database: &WantedDatabase,
+    claim: Claim,
+    contents: DatabaseContents,
+) -> anyhow::Result<Applied> {
+    let spec = database_of(database, claim);
+    let layout = session.layout;
+    let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
+    let outcome = withdraw_from_database(session.get().await?, enter, &spec, &contents).await;
+    session.report_outcome(&database.mark, outcome)
+}
+
+/// An operator that sends no generations has no field for differences.
+fn describe(differences: &[Difference], claim: &Claim) -> Option<String> {
+    let all: Vec<_> = differences.iter().map(Difference::to_string).collect();
+    (claim.generation.is_some() && !all.is_empty()).then(|| truncated(&all.join(". Also, ")))
+}
+
 fn truncated(message: &impl std::fmt::Display) -> String {
-    format!("{message:#}").chars().take(Applied::ERROR).collect()
+    message.to_string().chars().take(Applied::ERROR).collect()
 }
 
 /// Reads the wanted roles and databases. A missing Secret means that there are none.
@@ -253,121 +285,4 @@ impl ReusedSession<'_> {
 
 fn applied(mark: &Mark) -> Applied {
     Applied { uid: mark.uid.clone(), digest: mark.digest.clone(), ..Applied::default() }
-}
-
-/// Whether another resource requests the same name. The operator forwards only one of each namespace.
-fn has_rival(wanted: &WantedObjects, object: &WantedObject<'_>) -> bool {
-    let requests = match object {
-        WantedObject::Role(role) => wanted.roles.iter().filter(|it| it.name == role.name).count(),
-        WantedObject::Database(database) => {
-            wanted.databases.iter().filter(|it| it.name == database.name).count()
-        }
-    };
-    requests > 1
-}
-
-fn claim(mark: &Mark, namespaces: Option<&Namespaces>, has_rival: bool) -> Claim {
-    let tenant = namespaces.and_then(|namespaces| {
-        Some(Tenant {
-            namespace: namespaces.of_resources.get(&mark.uid)?.clone(),
-            cluster_namespace: namespaces.cluster.clone(),
-            allowed_namespaces: namespaces.allowed.clone(),
-            assigned: mark.assigned,
-            contested: has_rival || namespaces.incomplete,
-            own_roles: mark.own_roles.clone(),
-        })
-    });
-    Claim { uid: mark.uid.clone(), adopt: mark.adopt, tenant }
-}
-
-fn role_of(role: &WantedRole, claim: Claim) -> Result<RoleSpec, String> {
-    let password = role.password.as_ref().map(|password| {
-        let verifier = Verifier::parse(&password.verifier);
-        verifier.map(|verifier| PasswordSpec { verifier, generated: password.generated })
-    });
-    let password = password.map(|password| password.ok_or("its password is not a SCRAM-SHA-256 verifier"));
-    Ok(RoleSpec {
-        claim,
-        name: role.name.clone(),
-        login: role.login,
-        password: password.transpose()?,
-        member_of: role.member_of.iter().cloned().collect(),
-        options: RoleOptions {
-            createdb: role.createdb,
-            replication: role.replication,
-            createrole: role.createrole,
-            bypassrls: role.bypassrls,
-            noinherit: role.noinherit,
-            connection_limit: role.connection_limit,
-            parameters: parameters_of(&role.parameters),
-        },
-    })
-}
-
-fn parameters_of(parameters: &BTreeMap<String, Scalar>) -> Parameters {
-    parameters.iter().map(|(name, value)| (name.to_ascii_lowercase(), value.to_string())).collect()
-}
-
-fn database_of(database: &WantedDatabase, claim: Claim) -> DatabaseSpec {
-    let provider = match database.locale_provider {
-        None | Some(LocaleProvider::Libc) => CollationProvider::Libc,
-        Some(LocaleProvider::Icu) => CollationProvider::Icu,
-        Some(LocaleProvider::Builtin) => CollationProvider::Builtin,
-    };
-    DatabaseSpec {
-        claim,
-        name: database.name.clone(),
-        owner: database.owner.clone(),
-        owner_uid: database.owner_uid.clone(),
-        owner_namespace: database.owner_namespace.clone(),
-        options: DatabaseOptions {
-            is_private: database.connect == Some(api::databases::Connect::Granted),
-            encoding: database.encoding.clone(),
-            locale: database.locale.clone().map(|name| Locale { provider, name }),
-            parameters: parameters_of(&database.parameters),
-        },
-    }
-}
-
-fn contents_of(
-    database: &WantedDatabase,
-    tenant: Option<Tenant>,
-    namespaces: Option<&Namespaces>,
-    withheld: &BTreeSet<String>,
-) -> DatabaseContents {
-    let allowed =
-        namespaces.zip(tenant.as_ref()).and_then(|(all, tenant)| all.allowances.get(&tenant.namespace));
-    let extensions = database.extensions.iter().map(|extension| Extension {
-        name: extension.name.clone(),
-        schema: extension.schema.clone(),
-        version: extension.version.clone(),
-    });
-    let grants = database.grants.iter().map(|grant| {
-        let access = match grant.access {
-            api::databases::Access::Read => Access::Read,
-            api::databases::Access::Write => Access::Write,
-        };
-        (
-            grant.role.clone(),
-            Grant {
-                access,
-                namespace: grant.namespace.clone(),
-                schemas: grant.schemas.iter().cloned().collect(),
-            },
-        )
-    });
-    DatabaseContents {
-        extensions: extensions.collect(),
-        trusted_only: !database.mark.adopt,
-        allowed_extensions: allowed.cloned().unwrap_or_default(),
-        withheld_extensions: withheld.clone(),
-        extension_schema: database.extension_schema.clone(),
-        schemas: database.schemas.clone(),
-        connect: database.connect.map(|connect| match connect {
-            api::databases::Connect::Granted => Connect::Granted,
-            api::databases::Connect::Public => Connect::Public,
-        }),
-        grants: grants.collect(),
-        tenant,
-    }
 }

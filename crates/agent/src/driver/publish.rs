@@ -147,6 +147,10 @@ impl Driver {
         if context.cluster_config.get().databases.is_some() {
             notes.databases = context.databases.report();
         }
+        // The definitions of an older operator refuse this field.
+        if wanted.oldest_agent.supports(api::Capability::EditedRights) {
+            notes.roles_without_resource = context.databases.roles_without_resource();
+        }
         if let Some((upgrade, record)) = wanted.upgrade.as_ref().zip(crate::proxies::newest_record(view)) {
             notes.upgrade = Some(Arc::new(context.upgrade.get().into_report(upgrade, record)));
             notes.problem =

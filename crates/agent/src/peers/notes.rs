@@ -80,6 +80,9 @@ pub struct MemberNotes {
     /// The leader only: the result of applying each PostgresRole and PostgresDatabase. Not sent to peers.
     #[serde(skip)]
     pub databases: Arc<Vec<api::databases::Applied>>,
+    /// The leader only: the roles that can log in and whose PostgresRole is gone. Not sent to peers.
+    #[serde(skip)]
+    pub roles_without_resource: Arc<Vec<String>>,
 }
 
 /// An archived segment, and the time up to which it reaches.

@@ -124,6 +124,7 @@ pub(crate) fn leader_status(
             .map(|it| i64::from(it.0)),
         members,
         databases: own.map(|notes| notes.databases.to_vec()).unwrap_or_default(),
+        roles_without_resource: own.map(|notes| notes.roles_without_resource.to_vec()).unwrap_or_default(),
         backup: own.and_then(|notes| notes.backup.as_deref().cloned()),
         wal_switch: own.and_then(|notes| notes.wal_switch.clone()),
         proxies: own.and_then(|notes| notes.proxies.clone()),

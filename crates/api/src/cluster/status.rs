@@ -81,6 +81,12 @@ pub struct PostgresClusterStatus {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["uid".into()]))]
     pub databases: Vec<Applied>,
 
+    /// Roles that can log in and whose PostgresRole is gone, because it retained them or a restore has brought them
+    /// back. The first 256 by name. Written by the leader's agent, from revision 5 on.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256))]
+    pub roles_without_resource: Vec<String>,
+
     /// The state of the WAL archive and of the backups. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub backup: Option<BackupStatus>,

@@ -42,6 +42,17 @@ pub struct WantedObjects {
     /// At a standby site, the passwords that the roles would get at a takeover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub coming_passwords: Vec<ComingPassword>,
+    /// The `metadata.generation` of each resource by its UID, by which the leader recognizes an edit. The leader
+    /// writes [`Applied::differences`] only for these, because the definitions of older operators refuse that field.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub generations: BTreeMap<String, i64>,
+    /// The PostgresRoles whose spec the operator refuses. The leader only takes away what they no longer give. They
+    /// have a list of their own, because older agents would apply them in full.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_roles: Vec<WantedRole>,
+    /// The same for PostgresDatabases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub refused_databases: Vec<WantedDatabase>,
 }
 
 /// The password of a standby site's PostgresRole. The agent compares it with the replicated one, and never
@@ -138,6 +149,28 @@ pub struct WantedRole {
     /// Parameters for the role's sessions.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub parameters: BTreeMap<String, Scalar>,
+    /// The roles in `member_of` to which this role may add members.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub admin_of: Vec<String>,
+    /// The attributes that the role must lose even if SQL has given them.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub denied: Vec<DeniedAttribute>,
+}
+
+/// An attribute of a role that its spec switches off.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum DeniedAttribute {
+    /// `createdb: false`.
+    Createdb,
+    /// `replication: false`.
+    Replication,
+    /// `createrole: false`.
+    Createrole,
+    /// `bypassrls: false`.
+    Bypassrls,
+    /// `inherit: true`.
+    Noinherit,
 }
 
 /// A password. `Debug` does not show it.
@@ -232,6 +265,10 @@ pub struct Applied {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 512))]
     pub in_extensions: Option<String>,
+    /// The rights that differ from the request, and that the leader does not change by itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 512))]
+    pub differences: Option<String>,
 }
 
 impl Applied {

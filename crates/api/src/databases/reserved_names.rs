@@ -65,14 +65,14 @@ const GROUPS: [&str; 11] = [
     "pg_write_all_data",
 ];
 
-/// Returns why the role `name` is refused in `spec.memberOf`, or `None` if it is allowed.
-pub fn group_refusal(name: &str) -> Option<String> {
+/// Returns why the role `name` is refused in `field`, which lists groups, or `None` if it is allowed.
+pub fn group_refusal(field: &str, name: &str) -> Option<String> {
     if GROUPS.contains(&name) {
         return None;
     }
     Kind::Role.refusal(name).map(|_| {
         format!(
-            "spec.memberOf: {name:?} is reserved; of PostgreSQL's own roles these are possible: {}",
+            "spec.{field}: {name:?} is reserved; of PostgreSQL's own roles these are possible: {}",
             GROUPS.join(", ")
         )
     })
@@ -87,9 +87,11 @@ mod tests {
         for name in
             ["postgres", "pg_execute_server_program", "pg_write_server_files", "matriarch_resources", "m_0a"]
         {
-            assert!(group_refusal(name).is_some(), "{name}");
+            assert!(group_refusal("memberOf", name).is_some(), "{name}");
         }
-        assert_eq!((group_refusal("pg_read_all_data"), group_refusal("readers")), (None, None));
+        for name in ["pg_read_all_data", "readers"] {
+            assert_eq!(group_refusal("memberOf", name), None);
+        }
     }
 
     #[test]

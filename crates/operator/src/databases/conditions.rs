@@ -62,8 +62,9 @@ pub(super) fn status(
                     return ObjectStatus { observed_generation, secret, ..before.clone() };
                 }
                 None => (None, vec![waiting(resource, cluster, *awaited)]),
-                Some(Applied { error: Some(error), .. }) => {
-                    (Some(digest.clone()), vec![ready(false, reasons::REFUSED_BY_POSTGRESQL, error.clone())])
+                Some(applied @ Applied { error: Some(error), .. }) => {
+                    let refused = ready(false, reasons::REFUSED_BY_POSTGRESQL, error.clone());
+                    (Some(digest.clone()), [refused].into_iter().chain(rights_differ(applied)).collect())
                 }
                 Some(applied) => {
                     let mut wanted = vec![ready(
@@ -72,6 +73,7 @@ pub(super) fn status(
                         created_message(resource, secret.as_deref(), applied),
                     )];
                     wanted.extend_from_slice(hints);
+                    wanted.extend(rights_differ(applied));
                     if applied.other_password {
                         wanted.push(other_password(name, secret.as_deref().unwrap_or_default()));
                     }
@@ -95,6 +97,11 @@ pub(super) fn status(
 
 fn ready(status: bool, reason: &'static str, message: String) -> WantedCondition {
     WantedCondition::new(types::READY, status, reason, message)
+}
+
+fn rights_differ(applied: &Applied) -> Option<WantedCondition> {
+    let differences = applied.differences.as_ref()?;
+    Some(WantedCondition::new(types::RIGHTS_DIFFER, true, reasons::KEPT_FROM_BEFORE, differences))
 }
 
 fn created_message(resource: &Resource, secret: Option<&str>, applied: &Applied) -> String {

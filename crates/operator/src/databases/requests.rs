@@ -62,13 +62,18 @@ pub(super) async fn gather_requests(
         namespaces: has_namespaces.then(|| admission::namespaces(cluster, &all, &refusals)),
         ..WantedObjects::default()
     };
+    let withdraws = members_support(cluster, Capability::EditedRights);
+    // A resource that is not admitted changes nothing at all, and takes no room in the list.
+    let admitted = all.iter().filter(|resource| !refusals.contains_key(resource.uid()));
+    wanted.generations =
+        admitted.filter_map(|it| Some((it.uid().to_owned(), it.metadata.generation?))).collect();
     let (role_resources, database_resources) = all.split_at(roles.len());
     let forwarded: Vec<_> = role_resources.iter().filter(|role| !refusals.contains_key(role.uid())).collect();
     let mut requests = Vec::new();
     for (role, resource) in roles.iter().zip(role_resources) {
         let mut mark = mark(cluster, resource);
         if has_namespaces {
-            mark.own_roles = own_roles(role_resources, resource, &role.spec.member_of);
+            mark.own_roles = own_roles(role_resources, resource, &role.spec.groups());
         }
         let is_published = published.roles.iter().any(|before| before.mark.uid == resource.uid());
         let request = RoleRequest { cluster, role, resource, mark, is_published };
@@ -77,6 +82,9 @@ pub(super) async fn gather_requests(
             Some(refusal) => Err(refusal.clone()),
             None => request.prepare(calls, failures, address, &mut hints).await,
         };
+        if withdraws && prepared.is_err() && !refusals.contains_key(resource.uid()) {
+            wanted.refused_roles.push(request.as_refused());
+        }
         let secret = prepared.as_ref().ok().and_then(|prepared| prepared.secret.clone());
         let digest = prepared.and_then(|prepared| {
             let digest = prepared.wanted.mark.digest.clone();
@@ -91,6 +99,9 @@ pub(super) async fn gather_requests(
             Some(refusal) => Err(refusal.clone()),
             None => wanted_database(cluster, role_resources, database, resource),
         };
+        if withdraws && request.is_err() && !refusals.contains_key(resource.uid()) {
+            wanted.refused_databases.push(unchecked_database(cluster, database, resource));
+        }
         let Restricted { request, refusal, warning } = match request {
             Ok(request) if !has_namespaces && !resource.is_deleted() => {
                 let before = published.databases.iter().find(|before| before.mark.uid == resource.uid());
@@ -139,15 +150,13 @@ fn undeclared_database(
         .then(|| WantedCondition::new(types::DATABASE_DECLARED, false, reasons::NO_SUCH_RESOURCE, message))
 }
 
-/// The request for a database, without its digest.
-fn wanted_database(
+fn unchecked_database(
     cluster: &PostgresCluster,
-    roles: &[Resource],
     database: &PostgresDatabase,
     resource: &Resource,
-) -> Result<WantedDatabase, ResourceRefusal> {
+) -> WantedDatabase {
     let spec = &database.spec;
-    let mut wanted = WantedDatabase {
+    WantedDatabase {
         mark: mark(cluster, resource),
         name: resource.name.clone(),
         owner: spec.owner.clone(),
@@ -162,7 +171,18 @@ fn wanted_database(
         locale: spec.locale.clone(),
         locale_provider: spec.locale_provider,
         parameters: spec.parameters.clone(),
-    };
+    }
+}
+
+/// The request for a database, without its digest.
+fn wanted_database(
+    cluster: &PostgresCluster,
+    roles: &[Resource],
+    database: &PostgresDatabase,
+    resource: &Resource,
+) -> Result<WantedDatabase, ResourceRefusal> {
+    let spec = &database.spec;
+    let mut wanted = unchecked_database(cluster, database, resource);
     if !resource.is_deleted() {
         if let Some(why) = spec.schema_refusal() {
             return Err(ResourceRefusal::of_invalid_spec(why));

@@ -27,14 +27,20 @@ pub(super) struct Resource {
 impl Resource {
     pub(super) fn of_role(role: &PostgresRole) -> Self {
         let forwarded = PostgresRoleSpec { secret_template: None, ..role.spec.clone() };
+        let foreign = is_foreign(&role.metadata, &role.spec.cluster);
+        let mut option_fields = role.spec.option_fields();
+        // An older agent would let a team join any role.
+        if foreign && !role.spec.member_of.is_empty() {
+            option_fields.push(("spec.memberOf", api::Capability::EditedRights));
+        }
         Self {
             kind: Kind::Role,
             metadata: role.metadata.clone(),
             name: role.spec.name.clone().unwrap_or_else(|| role.name_any()),
-            foreign: is_foreign(&role.metadata, &role.spec.cluster),
+            foreign,
             drops: role.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&forwarded).unwrap_or_default().len(),
-            option_fields: role.spec.option_fields(),
+            option_fields,
             status: role.status.clone().unwrap_or_default(),
         }
     }

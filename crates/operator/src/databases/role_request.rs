@@ -116,7 +116,7 @@ impl RoleRequest<'_> {
             return Ok(PreparedRole { wanted: held, secret: there, held_back, coming });
         };
         // The proxy refuses replication connections.
-        let direct = role.spec.replication.then(|| address.bypassing_proxy(self.cluster));
+        let direct = (role.spec.replication == Some(true)).then(|| address.bypassing_proxy(self.cluster));
         let address = direct.as_ref().unwrap_or(address);
         let (mut secret, verifier) =
             login_secret::build_secret(role, &resource.name, existing, &password, address);
@@ -185,16 +185,20 @@ impl RoleRequest<'_> {
     }
 
     fn check_groups(&self) -> Result<(), ResourceRefusal> {
-        let groups = &self.role.spec.member_of;
-        if let Some(why) = groups.iter().find_map(|group| group_refusal(group)) {
+        let spec = &self.role.spec;
+        let fields = [("memberOf", &spec.member_of), ("adminOf", &spec.admin_of)];
+        let mut groups =
+            fields.into_iter().flat_map(|(field, groups)| groups.iter().map(move |it| (field, it)));
+        if let Some(why) = groups.find_map(|(field, group)| group_refusal(field, group)) {
             return Err(ResourceRefusal::of_invalid_spec(why));
         }
-        if self.resource.foreign && !groups.is_empty() {
-            let why = "spec.memberOf: only a PostgresRole in the cluster's own namespace may have the rights of other roles; \
-                       remove it";
-            return Err(ResourceRefusal::of_invalid_spec(why));
+        match spec.member_of.iter().find(|group| self.resource.foreign && group.starts_with("pg_")) {
+            Some(group) => Err(ResourceRefusal::of_invalid_spec(format!(
+                "spec.memberOf: {group} has rights in all databases, so only a PostgresRole in the cluster's own \
+                 namespace may join it; remove it"
+            ))),
+            None => Ok(()),
         }
-        Ok(())
     }
 
     fn check_attributes(&self) -> Result<(), ResourceRefusal> {
@@ -205,14 +209,19 @@ impl RoleRequest<'_> {
             ("createrole", spec.createrole, "create roles; remove it, and make a PostgresRole for each"),
             ("replication", spec.replication, "read all databases; remove it"),
             ("bypassrls", spec.bypassrls, "bypass row security; remove it"),
-            ("inherit", spec.inherit == Some(false), "decide about the rights of other roles; remove it"),
+            ("adminOf", Some(!spec.admin_of.is_empty()), "add members to roles; write memberOf instead"),
         ];
-        match limited.into_iter().find(|(_, is_set, _)| *is_set && self.resource.foreign) {
+        match limited.into_iter().find(|(_, value, _)| *value == Some(true) && self.resource.foreign) {
             Some((field, _, what)) => Err(ResourceRefusal::of_invalid_spec(format!(
                 "spec.{field}: only a PostgresRole in the cluster's own namespace may {what}"
             ))),
             None => Ok(()),
         }
+    }
+
+    /// The request by which the leader takes away what a refused resource no longer gives.
+    pub(super) fn as_refused(&self) -> WantedRole {
+        WantedRole { mark: self.mark.clone(), ..self.with_password(None) }
     }
 
     fn is_accepted(&self, request: &WantedRole) -> bool {
@@ -235,11 +244,13 @@ impl RoleRequest<'_> {
             name: self.resource.name.clone(),
             login: spec.login && lives,
             password,
-            member_of: if lives { spec.member_of.clone() } else { Vec::new() },
-            createdb: spec.createdb && lives,
-            replication: spec.replication && lives,
-            createrole: spec.createrole && lives,
-            bypassrls: spec.bypassrls && lives,
+            member_of: if lives { spec.groups() } else { Vec::new() },
+            admin_of: if lives { spec.admin_of.clone() } else { Vec::new() },
+            denied: spec.denied_attributes(),
+            createdb: spec.createdb == Some(true) && lives,
+            replication: spec.replication == Some(true) && lives,
+            createrole: spec.createrole == Some(true) && lives,
+            bypassrls: spec.bypassrls == Some(true) && lives,
             noinherit: spec.inherit == Some(false),
             connection_limit: spec.connection_limit,
             parameters: spec.parameters.clone(),

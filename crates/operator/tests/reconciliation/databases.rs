@@ -3,6 +3,7 @@
 //! list in PostgreSQL.
 
 mod drops;
+mod edits;
 mod independence;
 mod options;
 mod placeholders;
@@ -325,7 +326,7 @@ async fn another_namespace_must_be_allowed_and_can_use_only_its_own_roles() {
         json!({"metadata": {"namespace": namespace}, "spec": spec})
     };
     server.put("postgresroles/web", of("web", json!({})));
-    server.put("postgresroles/up", of("web", json!({"memberOf": ["orders"]})));
+    server.put("postgresroles/up", of("web", json!({"memberOf": ["pg_read_all_data"]})));
     server.put("postgresdatabases/web", of("web", json!({"owner": "web"})));
     server.put("postgresdatabases/theirs", of("web", json!({"owner": "orders"})));
     let from = ["web".to_owned()].into();
