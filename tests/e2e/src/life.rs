@@ -11,6 +11,7 @@ mod entry;
 mod expected;
 mod handle;
 mod judges;
+mod rights;
 mod round;
 mod setup;
 mod steps;

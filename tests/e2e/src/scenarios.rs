@@ -327,6 +327,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| databases::from_resources(world)).side_by_side(),
     scenario!("teams", "two namespaces share a cluster: each keeps its data, and gets it back", rig: false,
         |world| teams::share_a_cluster(world)).side_by_side(),
+    scenario!(long "two-logins", "a team rotates the passwords of two logins under pgbench, and none is refused", rig: false,
+        |world| teams::rotation::rotate_two_logins(world)).side_by_side(),
     scenario!(long "examples", "every example becomes ready as it stands", rig: false,
         |world| modes::examples(world)).side_by_side(),
     scenario!(long "examples-readme", "the README's commands end in psql, whose session outlives the primary", rig: true,

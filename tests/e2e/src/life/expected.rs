@@ -6,6 +6,7 @@ use std::ops::Range;
 use serde_json::Value;
 
 use super::entry::Allowance;
+use super::rights::TeamRights;
 
 /// The name of the PostgresCluster at each site.
 pub(crate) const CLUSTER: &str = "pg";
@@ -21,6 +22,9 @@ pub(crate) struct Expected {
     pub(crate) stores: Vec<ObjectStore>,
     /// Each name has a PostgresRole, and a PostgresDatabase that the role owns.
     pub(crate) databases: Vec<String>,
+    pub(crate) rights: TeamRights,
+    /// The rights before their last edit.
+    pub(crate) earlier_rights: TeamRights,
     /// The merge patch for the spec that takes the last edit back, if that is possible.
     pub(crate) undo: Option<Value>,
     pub(crate) losses: Vec<RowLoss>,

@@ -64,6 +64,7 @@ impl Judges {
         let seen = Box::pin(settled::wait_until_settled(life)).await?;
         let settled_at = now();
         life.say("the cluster has settled");
+        Box::pin(super::rights::ensure_rights(life)).await?;
         Box::pin(backups::ensure_archived(world, cluster, &seen, clients)).await?;
         let idle = piles::IdlePeriod::begin(&self.line_counts);
         Box::pin(rows::wait_for_writes(world, cluster, clients, settled_at)).await?;

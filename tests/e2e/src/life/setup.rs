@@ -168,7 +168,7 @@ pub(crate) async fn apply_site(life: &Life<'_>, site: usize) -> Result<()> {
         let databases = life.world.api::<PostgresDatabase>(namespace);
         databases.patch(name, &parameters, &Patch::Apply(&object)).await?;
     }
-    Ok(())
+    super::rights::apply_rights(life, site).await
 }
 
 /// Makes each node a zone, or takes the zones away again.

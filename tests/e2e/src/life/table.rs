@@ -7,6 +7,7 @@ mod losses;
 mod never_drawn;
 mod outages;
 mod removal;
+mod rights;
 mod routine;
 mod secrets;
 mod sites;
@@ -24,6 +25,7 @@ const PARTS: &[&[Entry]] = &[
     edits::ENTRIES,
     volumes::ENTRIES,
     secrets::ENTRIES,
+    rights::ENTRIES,
     upgrade::ENTRIES,
     comebacks::ENTRIES,
     sites::ENTRIES,

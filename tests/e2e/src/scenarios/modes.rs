@@ -29,7 +29,9 @@ pub(crate) async fn examples(world: &E2eWorld) -> Result<()> {
     files.sort();
     // Skip directories. Also skip the examples that need a cluster or a bucket, because other scenarios test them.
     files.retain(|file| Path::new(file).extension().is_some_and(|extension| extension == "yaml"));
-    files.retain(|file| file != databases::EXAMPLE && file != "production.yaml");
+    files.retain(|file| {
+        ![databases::EXAMPLE, super::teams::rotation::EXAMPLE, "production.yaml"].contains(&file.as_str())
+    });
     ensure!(files.len() >= 5, "only {files:?}");
     for file in files {
         let namespace = world.namespace("example").await?;

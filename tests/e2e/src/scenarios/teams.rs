@@ -1,5 +1,7 @@
 //! Two teams in two namespaces share a cluster, and both call a role `reports`.
 
+pub(super) mod rotation;
+
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
