@@ -169,6 +169,7 @@ capabilities! {
     VanishedSecrets: 5, Awaited, "keep former backup keys, archive without Secrets, and change parameters while `hbaSecret` is missing", [];
     LargeDatabases: 5, Awaited, "pace the checkpoints of backups and clones, catch up from the WAL archive, and keep no spare WAL files as a standby", [];
     EditedRights: 5, Awaited, "move objects to a new `owner`, revoke rights beside an error, and apply `adminOf`, `parameters.role` and the groups of a team", [];
+    DisposableTables: 5, Reported, "carry sessions that have used the unlogged tables that you name", ["proxy.disposableTables"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

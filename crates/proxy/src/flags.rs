@@ -6,6 +6,8 @@ use std::time::Duration;
 
 use rustls_pki_types::ServerName;
 
+use crate::disposable_tables::DisposableTables;
+
 /// Carries client sessions across switchovers and failovers of one PostgresCluster.
 #[derive(Debug, clap::Parser)]
 #[command(name = "matriarch-proxy", version)]
@@ -67,6 +69,9 @@ pub struct Flags {
     /// Whether the proxy finds out what has become of a commit whose primary was lost.
     #[arg(long, env = "MATRIARCH_RESOLVE_COMMITS", default_value_t = true, action = clap::ArgAction::Set)]
     pub resolve_commits: bool,
+    /// The unlogged tables whose loss ends no session: a list of objects with database, schema and table.
+    #[arg(long, env = "MATRIARCH_DISPOSABLE_TABLES", value_name = "JSON", default_value = "[]")]
+    pub disposable_tables: DisposableTables,
     /// Turns transaction pooling on, with so many server connections for each database, role and set of options.
     #[arg(long, env = "MATRIARCH_POOL_SIZE", value_parser = clap::value_parser!(u16).range(1..))]
     pub pool_size: Option<u16>,

@@ -17,6 +17,7 @@ mod buffers;
 mod cancel;
 mod certificates;
 mod client;
+mod disposable_tables;
 mod drain;
 mod flags;
 mod http;

@@ -74,7 +74,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
         servers: Servers::new(Rc::clone(&agents), Rc::clone(&certificates), metrics.clone()),
         pools: flags.pool_size.map(|size| Pools::new(size.into(), &flags, &metrics)),
         access: AccessTable::default(),
-        sessions: Sessions::default(),
+        sessions: Sessions::new(flags.disposable_tables.clone()),
         buffers: Buffers::default(),
         reasons: Reasons::new(metrics.clone()),
         admits_clients: Cell::new(true),

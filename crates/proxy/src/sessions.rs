@@ -11,6 +11,7 @@ use session::{Database, RunId};
 use tokio::sync::oneshot;
 
 use crate::agents::Route;
+use crate::disposable_tables::DisposableTables;
 
 /// What is known of a database outlasts its sessions, unless there are this many databases.
 const MAX_DATABASES: usize = 256;
@@ -21,6 +22,7 @@ type SharedDatabase = Rc<RefCell<Database>>;
 pub(crate) struct Sessions {
     by_key: RefCell<HashMap<CancelKey, Rc<Mailbox>>>,
     databases: RefCell<HashMap<DatabaseKey, SharedDatabase>>,
+    disposable_tables: DisposableTables,
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -53,6 +55,10 @@ pub(crate) struct Mailbox {
 }
 
 impl Sessions {
+    pub(crate) fn new(disposable_tables: DisposableTables) -> Self {
+        Self { disposable_tables, ..Self::default() }
+    }
+
     /// The new session's cancel key has a random secret. It begins with the process id of `server_key`, which
     /// drivers compare with `pg_backend_pid()` and with the sender of a notification. Without one, the id is
     /// that of no process, so that terminating it hits no other client of a pool.
@@ -77,9 +83,13 @@ impl Sessions {
         if databases.len() >= MAX_DATABASES {
             databases.retain(|_, database| Rc::strong_count(database) > 1);
         }
+        let database = databases.entry(database).or_insert_with_key(|key| {
+            let tables = self.disposable_tables.in_database(&key.name);
+            Rc::new(RefCell::new(Database::with_disposable_tables(tables)))
+        });
         let mailbox = Rc::new(Mailbox {
             key: key.clone(),
-            database: Rc::clone(databases.entry(database).or_default()),
+            database: Rc::clone(database),
             notices: RefCell::default(),
             waker: RefCell::new(Waker::noop().clone()),
             is_draining: Cell::new(false),

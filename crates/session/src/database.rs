@@ -49,6 +49,11 @@ pub struct Database {
 }
 
 impl Database {
+    /// The loss of these unlogged tables, each a schema and a name, ends no session.
+    pub fn with_disposable_tables<'a>(tables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        Self { findings: Findings::with_disposable_tables(tables), ..Self::default() }
+    }
+
     /// Something was defined. The next free session scans, and pooled ones keep their connections until that ends.
     pub fn outdate(&mut self) {
         (self.outdated, self.begun_at) = (self.begun, None);

@@ -82,6 +82,8 @@ pub struct Findings {
     /// It only grows, because a session keeps a setting when its function is dropped.
     custom_settings: BTreeSet<Name>,
     commits_elsewhere: bool,
+    /// The unlogged tables that scans treat as logged ones.
+    disposable: String,
 }
 
 /// The uses that can do more than before a scan.
@@ -95,9 +97,15 @@ impl News {
 }
 
 impl Findings {
+    /// Scans will not count these tables, each a schema and a name, as unlogged. That includes their partitions and
+    /// their own sequences.
+    pub fn with_disposable_tables<'a>(tables: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
+        Self { disposable: scan::encode_tables(tables), ..Self::default() }
+    }
+
     /// Writes the messages of a scan, without a Sync.
     pub fn begin_scan(&self, out: &mut Vec<u8>) -> Scan {
-        Scan::begin(Rc::clone(&self.buckets), out)
+        Scan::begin(Rc::clone(&self.buckets), &self.disposable, out)
     }
 
     /// Takes over a scan that has ended without an error.

@@ -24,7 +24,10 @@ pub enum Obstacle {
     #[error("it was listening for notifications{0}")]
     Channels(Cause),
 
-    #[error("it may have used the unlogged relation {0}, which a change of primary empties")]
+    #[error(
+        "it may have used the unlogged relation {0}, which a change of primary empties; if that loss is fine, name \
+         each relation of that name in spec.proxy.disposableTables, or in a sidecar's --disposable-tables"
+    )]
     UnloggedTable(Rc<str>),
     #[error("it had commits that did not wait for a standby (synchronous_commit), and they may be lost")]
     LoweredDurability,

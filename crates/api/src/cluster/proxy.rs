@@ -51,6 +51,12 @@ pub struct Proxy {
     #[serde(default = "default_resolve_commits")]
     pub resolve_commits: bool,
 
+    /// Unlogged tables whose rows the application can do without, such as those of a cache. A change of primary
+    /// empties every unlogged table, and ends the sessions that may have used one that is not named here.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 64))]
+    pub disposable_tables: Vec<DisposableTable>,
+
     /// Whether the ordinary keys in the Secrets of logins, such as `host` and `uri`, name the proxy too. Before
     /// you remove the proxy, write false and restart the applications that have read these keys.
     #[serde(default, rename = "default")]
@@ -64,6 +70,23 @@ pub struct Proxy {
     /// members. `spec.scheduling` does not apply to them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub scheduling: Option<Scheduling>,
+}
+
+/// An unlogged table whose loss ends no session.
+#[derive(JsonSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DisposableTable {
+    /// The name of the database in PostgreSQL.
+    #[schemars(length(min = 1, max = 63))]
+    pub database: String,
+
+    /// The schema of the table.
+    #[schemars(length(min = 1, max = 63))]
+    pub schema: String,
+
+    /// The name as the catalog has it, without quotes or patterns. It includes the table's partitions and the
+    /// sequences that it owns. It can also be that of an unlogged sequence.
+    #[schemars(length(min = 1, max = 63))]
+    pub table: String,
 }
 
 /// For how long a client has a server connection.
@@ -87,6 +110,7 @@ impl Default for Proxy {
             grace_period: None,
             hold_timeout: default_hold_timeout(),
             resolve_commits: default_resolve_commits(),
+            disposable_tables: Vec::new(),
             is_default: false,
             resources: None,
             scheduling: None,

@@ -101,6 +101,24 @@ fn k12_only_a_proved_agent_image_or_the_proxy_s_own_fields_replace_proxies() {
 }
 
 #[test]
+fn disposable_tables_add_only_a_variable_that_the_kubelet_leaves_alone() {
+    let running = with_data(rolled_out(&accepted("")));
+    let template = |spec: &str| deployment(spec, &running, &defaults()).unwrap().spec.template;
+    assert_eq!(template("  proxy: {disposableTables: []}"), template(PROXY));
+
+    let tables = json!([{"database": "a.b", "schema": "$(MATRIARCH_POD)", "table": "Größe, \"$$\""}]);
+    let spec = format!("  proxy: {{disposableTables: {tables}}}");
+    let mut named = template(&spec);
+    let variable = named.spec.as_mut().unwrap().containers[0].env.as_mut().unwrap().pop().unwrap();
+    assert_eq!(named, template(PROXY));
+    assert_eq!(variable.name, "MATRIARCH_DISPOSABLE_TABLES");
+    let value = variable.value.unwrap();
+    assert!(!value.contains('$'), "{value}");
+    assert_eq!(value.parse::<Value>().unwrap(), tables);
+    assert_eq!(default_template(&accepted(&spec)), default_template(&accepted("")));
+}
+
+#[test]
 fn k12_pools_come_and_go_without_replacing_proxies() {
     const WITH_POOL: &str = "  proxy: {}\n  pools: [{name: rep, role: reporting, instances: 0}]";
     for (from, to) in [(PROXY, WITH_POOL), (WITH_POOL, PROXY), (WITH_POOL, WITH_POOL)] {

@@ -14,8 +14,8 @@ pub const BEFORE_SCAN: &str = "\
 SELECT pg_catalog.set_config('search_path', 'pg_catalog, pg_temp', true), pg_catalog.set_config('jit', 'off', true), \
 pg_catalog.set_config('statement_timeout', '0', true), pg_catalog.set_config('lock_timeout', '5s', true)";
 
-/// Its parameter lists the marks of the buckets that are known already. It runs with the client's role and
-/// encoding, and its columns arrive as text. A row is shorter than 1 MiB.
+/// Its parameters list the marks of the buckets that are known already, and the tables whose loss is fine. It runs
+/// with the client's role and encoding, and its columns arrive as text. A row is shorter than 1 MiB.
 pub const SCAN: &str = include_str!("scan.sql");
 
 /// [`SCAN`] sends a little more than this of a longer body. Such a function may do anything.
@@ -55,10 +55,10 @@ struct Function {
 }
 
 impl Scan {
-    pub(super) fn begin(known: Rc<Buckets>, out: &mut Vec<u8>) -> Self {
+    pub(super) fn begin(known: Rc<Buckets>, disposable: &str, out: &mut Vec<u8>) -> Self {
         let marks = known.keys().map(Vec::as_slice).collect::<Vec<_>>().join(&b' ');
         internal::run(out, BEFORE_SCAN.as_bytes(), &[]);
-        internal::run(out, SCAN.as_bytes(), &[&marks]);
+        internal::run(out, SCAN.as_bytes(), &[&marks, disposable.as_bytes()]);
         Self { known, ..Self::default() }
     }
 
@@ -146,6 +146,17 @@ impl Function {
             ..Object::new(name, plain.deeds())
         }
     }
+}
+
+/// The second parameter of [`SCAN`]. It is hexadecimal, because the server reads it in the client's encoding.
+pub(super) fn encode_tables<'a>(tables: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
+    let encode = |(schema, table)| format!("{}.{}", encode_hex(schema), encode_hex(table));
+    tables.into_iter().map(encode).collect::<Vec<_>>().join(" ")
+}
+
+fn encode_hex(text: &str) -> String {
+    let halves = text.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
+    halves.filter_map(|half| char::from_digit(half.into(), 16)).collect()
 }
 
 fn decode_hex(digits: &[u8]) -> Option<Vec<u8>> {

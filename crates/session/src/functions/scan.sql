@@ -22,6 +22,18 @@ WITH routine AS (
     SELECT DISTINCT classid, objid, refclassid, refobjid FROM pg_depend
     WHERE refclassid IN ('pg_proc'::regclass, 'pg_class'::regclass, 'pg_type'::regclass)
       AND refobjid >= 16384 AND deptype = 'n') d
+), disposable AS (
+  WITH RECURSIVE covered (relation, is_unlogged) AS (
+    SELECT oid, relpersistence = 'u' FROM pg_class
+    WHERE $2::text <> '' AND (relpersistence = 'u' OR relkind = 'p') AND concat(
+        encode(convert_to((SELECT nspname FROM pg_namespace WHERE oid = relnamespace), getdatabaseencoding()), 'hex'),
+        '.', encode(convert_to(relname, getdatabaseencoding()), 'hex')) = ANY (string_to_array($2::text, ' '))
+    UNION
+    -- A partition depends on its table, and a sequence on a column. The rows of a logged table outlast its sequence.
+    SELECT objid, (SELECT relpersistence = 'u' FROM pg_class WHERE oid = objid)
+    FROM covered JOIN pg_depend ON refclassid = 'pg_class'::regclass AND refobjid = relation
+    WHERE classid = 'pg_class'::regclass AND deptype IN ('a', 'i') AND (refobjsubid = 0 OR is_unlogged))
+  SELECT relation FROM covered
 ), fact (kind, name, target) AS (
   SELECT CASE
       WHEN classid = 'pg_proc'::regclass THEN
@@ -51,8 +63,10 @@ WITH routine AS (
     SELECT 'on write', confrelid, conrelid FROM pg_constraint
     WHERE confupdtype IN ('c', 'n', 'd') OR confdeltype IN ('c', 'n', 'd')) pair (kind, parent, child)
   UNION
-  SELECT CASE WHEN relpersistence = 'u' THEN 'unlogged' ELSE 'writes' END, relname, '' FROM pg_class
-  WHERE relpersistence = 'u' AND relkind IN ('r', 'S') OR relpersistence = 'p' AND relkind = 'S'
+  SELECT CASE WHEN is_missed THEN 'unlogged' ELSE 'writes' END, relname, '' FROM (
+    SELECT relname, relkind, relpersistence = 'u' AND oid NOT IN (TABLE disposable) AS is_missed FROM pg_class
+    WHERE relpersistence = 'u' AND relkind IN ('r', 'S') OR relpersistence = 'p' AND relkind = 'S') stored
+  WHERE is_missed OR relkind = 'S'
   UNION
   SELECT 'writes', proname, '' FROM pg_proc WHERE oid >= 16384 AND prosqlbody IS NOT NULL AND provolatile = 'v'
 ), item AS (

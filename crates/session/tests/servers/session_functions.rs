@@ -169,6 +169,41 @@ fn a_function_counts_where_something_can_call_it() {
 
 #[test]
 #[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+fn a_disposable_table_counts_as_a_logged_one() {
+    let mut database = Database::create("disposable");
+    let named = ["locks", "parted", "twin", "Größe, 'a.b'", "logged", "lone", "noisy", "CASED", "missing"];
+    database.findings = Findings::with_disposable_tables(named.map(|table| ("public", table)));
+    database.scan_after(include_str!("disposable.sql"));
+    for (text, reach) in [
+        ("INSERT INTO locks DEFAULT VALUES", CLEAN),
+        ("SELECT take_lock()", CLEAN),
+        ("SELECT nextval('locks_a_seq'), nextval('locks_b_seq'), nextval('lone')", CLEAN),
+        ("TABLE parted", CLEAN),
+        ("TABLE leaf", CLEAN),
+        ("TABLE \"Größe, 'a.b'\"", CLEAN),
+        ("TABLE noisy", CLEAN),
+        ("INSERT INTO noisy VALUES (1)", UNLOGGED),
+        ("SELECT FROM locks, cased", UNLOGGED),
+        ("TABLE other.twin", UNLOGGED),
+        ("TABLE heir", UNLOGGED),
+        ("SELECT nextval('logged_a_seq')", UNLOGGED),
+        ("SELECT nextval('shared')", UNLOGGED),
+    ] {
+        assert_eq!(database.reach(text), reach, "{text}");
+    }
+    assert_eq!(database.whole_reach("SELECT FROM locks, cased").unlogged_table.as_deref(), Some("cased"));
+    assert_eq!(database.whole_reach("TABLE counting").deeds, Deeds::WRITES);
+
+    assert!(
+        database.scan_after("ALTER TABLE locks SET SCHEMA other; ALTER TABLE branch DETACH PARTITION leaf")
+    );
+    for text in ["TABLE other.locks", "SELECT take_lock()", "TABLE counting", "TABLE leaf"] {
+        assert_eq!(database.reach(text), UNLOGGED, "{text}");
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
 fn an_extension_counts_for_a_body_that_is_older() {
     let mut database = Database::create("older");
     assert!(!database.scan_after(&function("f", "PERFORM normal_rand(1, 0, 1)")));

@@ -1,4 +1,5 @@
 //! A session ends if data that it may rely on can be gone, and only then. Proxy 1 pools, and proxy 2 takes no tickets.
+//! Only these two are told that the loss of the table `locks` is fine.
 
 use anyhow::{Context as _, Result, ensure};
 use serde_json::json;
@@ -8,17 +9,25 @@ use super::protocol::probes::{metric, wait_for_metric};
 
 const INSERT: &str = "INSERT INTO rows VALUES (1)";
 const LOWER: &str = "SET synchronous_commit = off";
+const LOCK: &str = "INSERT INTO locks DEFAULT VALUES RETURNING id";
 
 async fn start(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start().await?;
-    cluster.start_proxy(1, &["--pool-size=1"]).await?;
-    cluster.start_proxy(2, &["--resolve-commits=false"]).await?;
+    let spec: api::Proxy = serde_json::from_value(json!({"disposableTables": [
+        {"database": "app", "schema": "public", "table": "locks"},
+        {"database": "other", "schema": "public", "table": "staging"},
+        {"database": "app", "schema": "other", "table": "staging"},
+    ]}))?;
+    let disposable = format!("--disposable-tables={}", json!(spec.disposable_tables));
+    cluster.start_proxy(1, &["--pool-size=1", &disposable]).await?;
+    cluster.start_proxy(2, &["--resolve-commits=false", &disposable]).await?;
     cluster.session(0, &["CREATE TABLE rows (x int)"]).await.map(drop)
 }
 
 pub(super) async fn unlogged_rows_and_unreplicated_commits(cluster: &ProxiedCluster) -> Result<()> {
     start(cluster).await?;
     let schema = "CREATE UNLOGGED TABLE staging (x int); CREATE VIEW staged AS TABLE staging;
+        CREATE UNLOGGED TABLE locks (id serial PRIMARY KEY);
         CREATE FUNCTION stage() RETURNS void LANGUAGE sql AS 'INSERT INTO staging VALUES (1)'";
     let (mut ending, mut lasting, mut lowered) =
         (vec![cluster.session(0, &[schema]).await?], Vec::new(), Vec::new());
@@ -29,6 +38,9 @@ pub(super) async fn unlogged_rows_and_unreplicated_commits(cluster: &ProxiedClus
         lasting.push(cluster.session(proxy, &[INSERT]).await?);
         lowered.push(cluster.session(proxy, &[LOWER, INSERT]).await?);
     }
+    let mut locking = [cluster.session(1, &[LOCK]).await?, cluster.session(2, &[LOCK]).await?];
+    let not_named = cluster.session(0, &[LOCK]).await?;
+    ending.push(cluster.session(2, &[LOCK, "TABLE staging", LOCK]).await?);
     let pooling = cluster.proxy(1);
     wait_for_metric(&pooling, "sessions_at_risk{reason=\"unlogged_table\"}", 3).await?;
     // Only the scan of the next run finds this one.
@@ -39,6 +51,11 @@ pub(super) async fn unlogged_rows_and_unreplicated_commits(cluster: &ProxiedClus
     for session in lasting.iter_mut().chain(&mut lowered) {
         ensure!(session.text("SELECT count(*) FROM rows").await.context("after a switchover")? == "6");
     }
+    // The table and its sequence begin anew.
+    for (session, id) in locking.iter_mut().zip(["1", "2"]) {
+        ensure!(session.text(LOCK).await.context("with a disposable table")? == id);
+    }
+    not_named.expect_end("spec.proxy.disposableTables").await?;
     for session in ending {
         session.expect_end("unlogged relation").await?;
     }
@@ -66,6 +83,9 @@ pub(super) async fn unlogged_rows_and_unreplicated_commits(cluster: &ProxiedClus
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     for session in lowered {
         session.expect_end("synchronous_commit").await?;
+    }
+    for mut session in locking {
+        ensure!(session.text("SELECT count(*) FROM locks").await.context("after a failover")? == "0");
     }
     for mut session in lasting {
         session.run("SELECT 1").await.context("after a failover")?;

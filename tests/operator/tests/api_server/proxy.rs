@@ -72,6 +72,8 @@ async fn a_proxy_comes_and_goes_and_the_members_stay() {
     let (members, direct) = (world.pod_uids("pg").await, app_key(&world, "libpq-uri").await);
     assert_refused(&world, json!({"proxy": {"holdTimeout": "1h"}}), "from 1s to 10m").await;
     assert_refused(&world, json!({"proxy": {"replicas": 0}}), "replicas").await;
+    let without_schema = json!([{"database": "app", "table": "public.locks"}]);
+    assert_refused(&world, json!({"proxy": {"disposableTables": without_schema}}), "schema: Required").await;
 
     world.edit("pg", json!({"proxy": {"default": true}})).await;
     world.wait_for_condition("pg", READY, "False", &["Starting"]).await;

@@ -145,6 +145,7 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
             ]
             .into_iter()
             .chain(max_pinned)
+            .chain(disposable_tables(proxy))
             .collect(),
         ),
         ports: Some(vec![port(ports::POSTGRES_NAME, ports::POSTGRES), port(ports::HTTP_NAME, ports::HTTP)]),
@@ -160,6 +161,16 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
         volume_mounts: Some([AGENT_TLS, SERVER_TLS].map(read_only).into()),
         ..Container::default()
     }
+}
+
+/// This is a variable, because an older proxy would not start with an unknown flag.
+fn disposable_tables(proxy: &api::Proxy) -> Option<EnvVar> {
+    (!proxy.disposable_tables.is_empty()).then(|| EnvVar {
+        name: "MATRIARCH_DISPOSABLE_TABLES".to_owned(),
+        // The kubelet would expand `$(NAME)` and `$$` in a name.
+        value: Some(serde_json::json!(proxy.disposable_tables).to_string().replace('$', r"\u0024")),
+        value_from: None,
+    })
 }
 
 fn secret_volume(name: &str, secret: String) -> Volume {
