@@ -53,6 +53,17 @@ spec:
               A role in PostgreSQL. A role that may log in gets a Secret `<name>-login`, with the same keys as the
               Secret `<cluster>-app`.
             properties:
+              adminOf:
+                description: |-
+                  Like `memberOf`, and this role may also add other roles to them (`ADMIN OPTION`). Only in the cluster's
+                  namespace.
+                items:
+                  maxLength: 63
+                  minLength: 1
+                  pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
+                  type: string
+                maxItems: 32
+                type: array
               bypassrls:
                 description: Whether the role bypasses row security. Only in the cluster's namespace.
                 type: boolean
@@ -100,14 +111,16 @@ spec:
                 - Delete
                 type: string
               inherit:
-                description: If false, the role has the rights of `memberOf` only after `SET ROLE`. Only in the cluster's namespace.
+                description: If false, the role has the rights of `memberOf` only after `SET ROLE`.
                 type: boolean
               login:
                 default: true
                 description: Whether the role may log in. If false, the role gets no Secret.
                 type: boolean
               memberOf:
-                description: Roles whose privileges this role inherits, such as `pg_read_all_data`.
+                description: |-
+                  Roles whose privileges this role inherits, such as `pg_read_all_data`. Outside the cluster's namespace, only
+                  those that a PostgresRole of the same namespace has made.
                 items:
                   maxLength: 63
                   minLength: 1
@@ -132,7 +145,7 @@ spec:
                   x-kubernetes-preserve-unknown-fields: true
                 description: |-
                   Parameters for the role's new sessions, such as `search_path` or `statement_timeout`. Only those that
-                  an ordinary role may set.
+                  an ordinary role may set. With `role`, the sessions act as that role of `memberOf`.
                 maxProperties: 32
                 type: object
               passwordSecret:
@@ -201,6 +214,7 @@ spec:
                   role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
                   that a role has rights in the database although the spec does not name that role's namespace.
                   `PasswordSuspicious`, `SecretKeysMissing` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
+                  `RightsDiffer` means that a role has other rights than the spec gives.
                   `Stalled` means that the spec must be corrected.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.

@@ -191,7 +191,9 @@ spec:
                 pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
                 type: string
               owner:
-                description: The role that owns the database, by its name in PostgreSQL.
+                description: |-
+                  The role that owns the database, by its name in PostgreSQL. After an edit, the new owner also gets the former
+                  owner's objects in this database.
                 maxLength: 63
                 minLength: 1
                 pattern: ^[A-Za-z0-9_][A-Za-z0-9_.@-]*$
@@ -216,7 +218,7 @@ spec:
                 maxProperties: 32
                 type: object
               schemas:
-                description: Schemas that the owner creates. None is ever dropped or given to another role.
+                description: Schemas that the owner creates. None is ever dropped, or taken from another role.
                 items:
                   description: A schema that belongs to the database's owner.
                   properties:
@@ -256,6 +258,7 @@ spec:
                   role's password in PostgreSQL may differ from the password in its Secret. `RoleOfOtherNamespace` means
                   that a role has rights in the database although the spec does not name that role's namespace.
                   `PasswordSuspicious`, `SecretKeysMissing` and `DatabaseDeclared` warn that a login with a role's Secret may fail.
+                  `RightsDiffer` means that a role has other rights than the spec gives.
                   `Stalled` means that the spec must be corrected.
                 items:
                   description: Condition contains details for one aspect of the current state of this API Resource.

@@ -2071,6 +2071,37 @@ spec:
                       Whether the ordinary keys in the Secrets of logins, such as `host` and `uri`, name the proxy too. Before
                       you remove the proxy, write false and restart the applications that have read these keys.
                     type: boolean
+                  disposableTables:
+                    description: |-
+                      Unlogged tables whose rows the application can do without, such as those of a cache. A change of primary
+                      empties every unlogged table, and ends the sessions that may have used one that is not named here.
+                    items:
+                      description: An unlogged table whose loss ends no session.
+                      properties:
+                        database:
+                          description: The name of the database in PostgreSQL.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        schema:
+                          description: The schema of the table.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        table:
+                          description: |-
+                            The name as the catalog has it, without quotes or patterns. It includes the table's partitions and the
+                            sequences that it owns. It can also be that of an unlogged sequence.
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                      required:
+                      - database
+                      - schema
+                      - table
+                      type: object
+                    maxItems: 64
+                    type: array
                   gracePeriod:
                     description: |-
                       How long a terminating proxy serves its sessions, 5m when left out. It ends none in the first four fifths, so
@@ -4222,6 +4253,10 @@ spec:
                 items:
                   description: The leader's report on one role or database.
                   properties:
+                    differences:
+                      description: The rights that differ from the request, and that the leader does not change by itself.
+                      maxLength: 512
+                      type: string
                     digest:
                       description: Digest of the request that this report is about.
                       maxLength: 64
@@ -5071,6 +5106,14 @@ spec:
                 required:
                 - lsn
                 type: object
+              rolesWithoutResource:
+                description: |-
+                  Roles that can log in and whose PostgresRole is gone, because it retained them or a restore has brought them
+                  back. The first 256 by name. Written by the leader's agent, from revision 5 on.
+                items:
+                  type: string
+                maxItems: 256
+                type: array
               selector:
                 description: Selector of the members' pods, as text, for the scale subresource.
                 maxLength: 512
