@@ -258,6 +258,7 @@ impl PostgresRoleSpec {
             ("spec.bypassrls", Capability::Schemas, self.bypassrls == Some(true)),
             ("spec.inherit", Capability::Schemas, self.inherit == Some(false)),
             ("spec.adminOf", Capability::EditedRights, !self.admin_of.is_empty()),
+            ("spec.parameters.role", Capability::EditedRights, self.parameters.contains_key("role")),
         ])
     }
 

@@ -17,8 +17,8 @@ use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::catalog::databases::{
     Claim, DatabaseContents, DatabasesError, Difference, apply_database, drop_database, drop_role,
-    ensure_role, list_roles_without_resource, read_role_differences, record_generations, record_namespaces,
-    wait_until_unused, withdraw_from_database, withdraw_from_role,
+    ensure_role, list_roles_without_resource, read_database_differences, read_role_differences,
+    record_generations, record_namespaces, wait_until_unused, withdraw_from_database, withdraw_from_role,
 };
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
 use postgres::settings::SUPERUSER;
@@ -210,7 +210,9 @@ async fn withdraw_role(
 ) -> anyhow::Result<Applied> {
     let spec = role_of(role, claim).map_err(anyhow::Error::msg)?;
     let outcome = withdraw_from_role(session.get().await?, &spec).await;
-    session.report_outcome(&role.mark, outcome)
+    let report = session.report_outcome(&role.mark, outcome)?;
+    let differences = read_role_differences(session.get().await?, &spec).await.unwrap_or_default();
+    Ok(Applied { differences: describe(&differences, &spec.claim), ..report })
 }
 
 async fn withdraw_database(
@@ -223,7 +225,9 @@ async fn withdraw_database(
     let layout = session.layout;
     let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
     let outcome = withdraw_from_database(session.get().await?, enter, &spec, &contents).await;
-    session.report_outcome(&database.mark, outcome)
+    let report = session.report_outcome(&database.mark, outcome)?;
+    let differences = read_database_differences(session.get().await?, &spec, &contents).await;
+    Ok(Applied { differences: describe(&differences.unwrap_or_default(), &spec.claim), ..report })
 }
 
 /// An operator that sends no generations has no field for differences.

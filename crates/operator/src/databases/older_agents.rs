@@ -3,6 +3,8 @@
 //!
 //! The operator knows less than the registry in PostgreSQL: only the roles that have a resource, and the list
 //! that it has published last. So it holds back a change that it cannot check.
+//!
+//! It also holds back a new owner while an agent would leave the tables with the former one.
 
 use api::{
     PostgresCluster,
@@ -21,6 +23,30 @@ pub(super) struct Restricted {
     pub(super) refusal: Option<ResourceRefusal>,
     /// Which role keeps its rights although the manifest does not name its namespace.
     pub(super) warning: Option<String>,
+}
+
+/// The correction of an owner that the leader has refused does not count, because that role never had the database.
+pub(super) fn changes_owner(
+    cluster: &PostgresCluster,
+    database: &Resource,
+    wanted: &WantedDatabase,
+    published: Option<&WantedDatabase>,
+) -> bool {
+    !database.is_deleted()
+        && published.is_some_and(|published| published.owner != wanted.owner)
+        && report_on(cluster, database).is_none_or(|report| report.error.is_none())
+}
+
+/// Repeats the `published` request.
+pub(super) fn keep_owner(cluster: &PostgresCluster, published: Option<&WantedDatabase>) -> Restricted {
+    let message = format!(
+        "spec.owner: the agent of the members of {} would leave the tables with the former owner, so nothing of this edit is \
+         applied; take it back, or restart the members with the annotation {} on the PostgresCluster",
+        cluster.name_any(),
+        labels::RESTARTED_AT
+    );
+    let refusal = ResourceRefusal::new(reasons::AGENT_TOO_OLD, message);
+    Restricted { request: published.cloned(), refusal: Some(refusal), warning: None }
 }
 
 /// `roles` are the PostgresRoles that are forwarded, and `published` is the database's last request.

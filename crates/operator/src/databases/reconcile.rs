@@ -257,7 +257,7 @@ impl Round<'_> {
                 };
                 ResourceOutcome::Requested { digest, report, awaited, warning, hints }
             }
-            Err(refusal) => ResourceOutcome::Refused(refusal),
+            Err(refusal) => ResourceOutcome::Refused(refusal.with_kept_rights(report_on(cluster, &resource))),
         };
         self.report(&resource, secret, outcome).await;
     }

@@ -102,9 +102,12 @@ pub(super) async fn gather_requests(
         if withdraws && request.is_err() && !refusals.contains_key(resource.uid()) {
             wanted.refused_databases.push(unchecked_database(cluster, database, resource));
         }
+        let before = published.databases.iter().find(|before| before.mark.uid == resource.uid());
         let Restricted { request, refusal, warning } = match request {
+            Ok(request) if !withdraws && older_agents::changes_owner(cluster, resource, &request, before) => {
+                older_agents::keep_owner(cluster, before)
+            }
             Ok(request) if !has_namespaces && !resource.is_deleted() => {
-                let before = published.databases.iter().find(|before| before.mark.uid == resource.uid());
                 older_agents::restrict(cluster, &forwarded, (resource, request), before)
             }
             Ok(request) => Restricted { request: Some(request), refusal: None, warning: None },

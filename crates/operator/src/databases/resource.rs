@@ -104,6 +104,14 @@ impl ResourceRefusal {
         Self { reason, message: message.into(), is_final: false }
     }
 
+    /// Adds what the leader could not take away. Its report on a refused resource has no digest.
+    pub(super) fn with_kept_rights(self, report: Option<&Applied>) -> Self {
+        let report = report.filter(|report| report.digest.is_empty());
+        let findings = report.into_iter().flat_map(|report| [&report.differences, &report.error]).flatten();
+        let parts: Vec<_> = std::iter::once(&self.message).chain(findings).map(String::as_str).collect();
+        Self { message: parts.join(". Also, "), ..self }
+    }
+
     pub(super) fn of_invalid_spec(message: impl Into<String>) -> Self {
         Self { is_final: true, ..Self::new(api::conditions::reasons::REFUSED, message) }
     }

@@ -27,6 +27,7 @@ mod owned_objects;
 mod owner;
 mod parameters;
 mod registry;
+mod revocations;
 mod role;
 mod role_withdrawal;
 mod search_path;
@@ -47,7 +48,9 @@ pub use attributes::Attribute;
 pub use connect::Connect;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
-pub use differences::{Difference, list_roles_without_resource, read_role_differences};
+pub use differences::{
+    Difference, list_roles_without_resource, read_database_differences, read_role_differences,
+};
 pub use error::DatabasesError;
 pub use grants::{ALL_ROLES, Access, Grant};
 pub use owner::OwnerObstacle;

@@ -40,6 +40,11 @@ async fn a_refused_resource_reaches_only_agents_that_take_rights_away_and_give_n
     assert_eq!((wanted.roles.len(), wanted.databases.len()), (0, 0));
     assert!(!wanted.refused_roles[0].login && wanted.refused_roles[0].password.is_none());
     assert_eq!(wanted.refused_databases[0].name, "orders");
+    let report =
+        json!([{"uid": wanted.refused_roles[0].mark.uid, "digest": "", "differences": "it still logs in"}]);
+    server.set("postgresclusters/pg", "status", "databases", report);
+    server.reconcile().await;
+    assert!(server.ready(ROLE).1.ends_with("it still logs in"), "{:?}", server.ready(ROLE));
 
     server.set_agents(AgentRevision(4));
     server.reconcile().await;
@@ -66,4 +71,24 @@ async fn a_team_names_groups_only_to_agents_that_check_them_and_administers_none
     assert!(server.ready(key).1.starts_with("spec.adminOf"), "{:?}", server.ready(key));
     let [admin] = &server.wanted().roles[..] else { panic!("the team's role is passed on") };
     assert!(admin.member_of == ["staff"] && admin.admin_of == ["staff"]);
+}
+
+#[tokio::test]
+async fn a_new_owner_waits_for_agents_that_move_the_tables() {
+    let server = shop();
+    server.set_agents(AgentRevision(4));
+    server.set(DATABASE, "spec", "owner", "misspelled");
+    server.reconcile().await;
+    server.report(&json!({"error": "the role does not exist"}));
+    server.set(DATABASE, "spec", "owner", "orders");
+    server.settle().await;
+    assert_eq!(server.ready(DATABASE).0, "Applied");
+
+    server.set(DATABASE, "spec", "owner", "heir");
+    server.settle().await;
+    assert_eq!(server.ready(DATABASE).0, "AgentTooOld");
+    assert_eq!(server.wanted().databases[0].owner, "orders");
+    server.set_agents(AgentRevision::CURRENT);
+    server.settle().await;
+    assert_eq!(server.wanted().databases[0].owner, "heir");
 }

@@ -9,7 +9,7 @@ use std::fmt;
 use super::attributes::{Attribute, read_attributes};
 use super::registry::Registry;
 use super::role_withdrawal::withdraws_rights;
-use super::{DatabaseContents, DatabaseSpec, DatabasesError, ObjectKind, RoleSpec};
+use super::{Access, DatabaseContents, DatabaseSpec, DatabasesError, ObjectKind, RoleSpec};
 use crate::server::session::Session;
 
 const WHAT: &str = "compare rights with the manifest";
@@ -74,15 +74,16 @@ pub async fn read_role_differences(
     let name = || role.name.clone();
     let mut found =
         Vec::from_iter(withdraws_rights(role, entry).then(|| Difference::NotWithdrawn { role: name() }));
+    let actual = read_attributes(session, &role.name).await?;
     let unapplied = &role.options.denied - &entry.denied;
-    for attribute in &unapplied & &read_attributes(session, &role.name).await? {
+    for attribute in &unapplied & &actual {
         found.push(Difference::DeniedAttribute { role: name(), attribute });
     }
     let groups: Vec<String> = session.value(WHAT, GROUPS, &[&entry.oid, &false]).await?;
     let lost =
         entry.member_of.iter().find(|group| role.member_of.contains(*group) && !groups.contains(group));
     found.extend(lost.map(|group| Difference::NoMember { group: group.clone() }));
-    if !read_attributes(session, &role.name).await?.contains(&Attribute::Createrole) {
+    if !actual.contains(&Attribute::Createrole) {
         let made: Vec<String> = session.value(WHAT, GROUPS, &[&entry.oid, &true]).await?;
         let made = made.into_iter().find(|made| !role.options.admin_of.contains(made));
         found.extend(made.map(|made| Difference::AdministersOwnRole { role: name(), made }));
@@ -90,7 +91,7 @@ pub async fn read_role_differences(
     Ok(found)
 }
 
-pub(super) async fn read_database_differences(
+pub async fn read_database_differences(
     session: &Session,
     database: &DatabaseSpec,
     contents: &DatabaseContents,
@@ -107,15 +108,16 @@ pub(super) async fn read_database_differences(
     let Some(entry) = registry.of(&database.claim.uid, ObjectKind::Database, &database.name) else {
         return Ok(Vec::new());
     };
-    let has_too_much =
-        |(role, access): &(&String, _)| contents.grants.get(*role).is_none_or(|grant| grant.access < *access);
-    let applied = entry.grants.iter().map(|(role, access)| (role, *access));
-    let kept = applied.filter(has_too_much).map(|(role, _)| Difference::NotWithdrawn { role: role.clone() });
+    let has_too_much = |role: &String, access: Access| {
+        *role != database.owner && contents.grants.get(role).is_none_or(|grant| grant.access < access)
+    };
+    let kept = entry.grants.iter().find(|(role, access)| has_too_much(role, **access));
+    let kept = kept.map(|(role, _)| Difference::NotWithdrawn { role: role.clone() });
     let former: Option<String> = session.value(WHAT, ONLY_OWNER, &[&database.name, &database.owner]).await?;
     let former = former.filter(|former| registry.of_name(ObjectKind::Role, former).is_some());
     let locked_out =
         former.map(|former| Difference::OwnerLockedOut { owner: database.owner.clone(), former });
-    Ok(kept.take(1).chain(locked_out).collect())
+    Ok(kept.into_iter().chain(locked_out).collect())
 }
 
 /// The roles that can log in, and that a resource has made whose UID is not among `resources`. A restore brings such

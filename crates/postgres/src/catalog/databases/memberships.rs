@@ -10,6 +10,7 @@ use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
 
 const WHAT: &str = "change the memberships of a role";
+const NAME: &str = "SELECT (SELECT rolname::text FROM pg_roles WHERE oid = $1)";
 
 /// Applies what differs between `before` and `role`. Returns the OIDs of the groups, for the registry.
 pub(super) async fn update_memberships(
@@ -58,11 +59,10 @@ pub(super) async fn held_groups(
     session: &Session,
     entry: &RegistryEntry,
 ) -> Result<BTreeMap<String, bool>, SqlError> {
-    const QUERY: &str = "SELECT (SELECT rolname::text FROM pg_roles WHERE oid = $1)";
     let mut held = BTreeMap::new();
     for group in &entry.member_of {
         let name = match entry.group_oids.get(group) {
-            Some(oid) => session.value("find a group", QUERY, &[oid]).await?,
+            Some(oid) => session.value("find a group", NAME, &[oid]).await?,
             None => Some(group.clone()),
         };
         held.extend(name.map(|name| (name, entry.admin_of.contains(group))));
@@ -104,11 +104,38 @@ async fn check_group(
     Ok(())
 }
 
+/// A team's roles leave a group that another namespace takes over, also those whose resources are gone.
+pub(super) async fn remove_former_team(
+    session: &Session,
+    registry: &mut Registry,
+    group: &RegistryEntry,
+) -> Result<(), DatabasesError> {
+    for (uid, mut member) in registry.members_in_other_teams(group) {
+        if let Some(name) = session.value::<Option<String>>(WHAT, NAME, &[&member.oid]).await? {
+            revoke(session, "", &group.name, &name).await?;
+        }
+        let names: Vec<_> = member.group_oids.extract_if(.., |_, oid| Some(*oid) == group.oid).collect();
+        member.member_of.retain(|name| !names.iter().any(|(left, _)| left == name));
+        registry.claim(session, &uid, member).await?;
+    }
+    Ok(())
+}
+
 /// From PostgreSQL 16 on, each grantor has given a membership of its own, and even a superuser's `REVOKE` ends only
-/// one. `CASCADE` ends the memberships that `member` has granted, without which PostgreSQL would refuse.
+/// one. PostgreSQL then also demands `CASCADE`, which would end the memberships that `member` has granted, such as
+/// those of dynamic logins. No edit could bring them back, so the superuser first grants them in its own name.
 async fn revoke(session: &Session, option: &str, group: &str, member: &str) -> Result<(), DatabasesError> {
+    const GRANTED: &str = "SELECT ARRAY(
+        SELECT format('GRANT %I TO %I WITH ADMIN %s, INHERIT %s, SET %s', $1::text, pg_get_userbyid(member),
+                      bool_or(admin_option)::text, bool_or(inherit_option)::text, bool_or(set_option)::text)
+          FROM pg_auth_members WHERE pg_get_userbyid(roleid) = $1::text::name AND pg_get_userbyid(member) <> $2::text::name
+         GROUP BY member HAVING bool_or(pg_get_userbyid(grantor) = $2::text::name))";
     const GRANTORS: &str = "SELECT ARRAY(SELECT pg_get_userbyid(grantor)::text FROM pg_auth_members
                              WHERE pg_get_userbyid(roleid) = $1::text::name AND pg_get_userbyid(member) = $2::text::name)";
+    if has_membership_options(session).await? {
+        let granted: Vec<String> = session.value(WHAT, GRANTED, &[&group, &member]).await?;
+        session.batch(WHAT, &granted.join("; ")).await?;
+    }
     let grantors: Vec<String> = session.value(WHAT, GRANTORS, &[&group, &member]).await?;
     let group = quote_identifier(group)?;
     let member = quote_identifier(member)?;

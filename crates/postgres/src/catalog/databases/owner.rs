@@ -7,12 +7,12 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::default_privileges::move_default_privileges;
-use super::grants::{revoke_from_owners, update_grants};
+use super::grants::{check_grantees, update_grants};
 use super::owned_objects::{OwnedObjects, most_objects};
 use super::registry::Registry;
+use super::revocations::revoke_from_owners;
 use super::{
-    DatabaseContents, DatabaseSpec, DatabasesError, ExistingRole, Home, ObjectKind, Verdict, home_of,
-    in_transaction,
+    DatabaseContents, DatabaseSpec, DatabasesError, ExistingRole, Home, ObjectKind, home_of, in_transaction,
 };
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
@@ -55,6 +55,8 @@ pub(super) async fn change_owner(
 ) -> Result<(), DatabasesError> {
     in_transaction(session, async {
         let uid = &database.claim.uid;
+        // An edit that is bound to fail must not lock all tables at each attempt.
+        check_grantees(session, uid, &database.name, contents).await?;
         let most = most_objects(session).await?;
         let objects = OwnedObjects::read(session, former, most).await?;
         let give = format!(
@@ -78,9 +80,9 @@ pub(super) async fn change_owner(
             record_owner(session, database).await?;
         }
         session.batch(WHAT, &give).await?;
-        let unexpected = update_grants(session, uid, &database.name, contents).await?;
-        let refused = unexpected.into_iter().find(|role| role.verdict != Verdict::Kept);
-        refused.map_or(Ok(()), |role| Err(DatabasesError::UnexpectedRole(role)))
+        // A role of another namespace may just have lost the rights that it was allowed to keep.
+        check_grantees(session, uid, &database.name, contents).await?;
+        update_grants(session, uid, &database.name, contents).await.map(drop)
     })
     .await
 }

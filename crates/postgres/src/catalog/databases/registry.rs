@@ -111,6 +111,9 @@ pub(super) struct RegistryEntry {
     /// The OIDs of the groups in `member_of`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub(super) group_oids: BTreeMap<String, u32>,
+    /// Whether `member_of` was granted outside the cluster's namespace, and so holds only for that team's groups.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_team_groups: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) schema_oids: Option<SchemaOids>,
 }
@@ -151,6 +154,7 @@ impl RegistryEntry {
             denied: BTreeSet::new(),
             admin_of: BTreeSet::new(),
             group_oids: BTreeMap::new(),
+            has_team_groups: false,
             schema_oids: None,
         }
     }
@@ -215,6 +219,14 @@ impl Registry {
         }
         let namespace = &claim.tenant.as_ref()?.namespace;
         (entry.namespace.as_ref() == Some(namespace)).then(|| held(entry.generation.is_some()))
+    }
+
+    /// The UIDs and entries of the roles that have joined `group` as a group of their team, which it no longer is.
+    pub(super) fn members_in_other_teams(&self, group: &RegistryEntry) -> Vec<(String, RegistryEntry)> {
+        let has_joined = |role: &RegistryEntry| role.group_oids.values().any(|oid| Some(*oid) == group.oid);
+        let others =
+            self.objects.iter().filter(|(_, role)| role.has_team_groups && role.namespace != group.namespace);
+        others.filter(|(_, role)| has_joined(role)).map(|(uid, role)| (uid.clone(), role.clone())).collect()
     }
 
     /// The OIDs of the roles whose resources are not among `uids`.

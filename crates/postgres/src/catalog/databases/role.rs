@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::attributes::{Attribute, note_denied, update_attributes};
-use super::memberships::{has_membership_options, update_memberships};
+use super::memberships::{has_membership_options, remove_former_team, update_memberships};
 use super::parameters::{Parameters, update_parameters};
 use super::registry::{Registry, RegistryEntry};
 use super::role_withdrawal::withdraw_from_role;
@@ -152,6 +152,8 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     entry.namespace = role.claim.namespace(recorded.as_ref());
     entry.password = salt.or(entry.password);
     entry.generation = role.claim.generation.or(entry.generation);
+    entry.has_team_groups = is_team(role) && !entry.member_of.is_empty();
+    remove_former_team(session, &mut registry, &entry).await?;
     registry.claim(session, &role.claim.uid, entry).await?;
     let wanted = role.password.as_ref().map(|password| password.verifier.as_str());
     Ok(role.login
@@ -191,6 +193,11 @@ pub(super) async fn forbid_login(session: &Session, uid: &str, name: &str) -> Re
         registry.claim(session, uid, RegistryEntry { login: Some(false), ..recorded }).await?;
     }
     Ok(())
+}
+
+/// Whether the resource is outside the cluster's namespace.
+fn is_team(role: &RoleSpec) -> bool {
+    role.claim.tenant.as_ref().is_some_and(|tenant| !tenant.is_clusters())
 }
 
 fn given_wide_rights(entry: &RegistryEntry) -> [bool; 3] {
@@ -259,10 +266,9 @@ fn take_over_role(
     let recorded = earlier.map(given_wide_rights).unwrap_or_default();
     let given: [bool; 3] = std::array::from_fn(|index| existing.wide_rights[index] && recorded[index]);
     let [replication, createrole, bypassrls] = given;
-    let is_foreign = role.claim.tenant.as_ref().is_some_and(|tenant| !tenant.is_clusters());
     let is_privileged = existing.privileged || existing.wide_rights != given;
     let gains_nothing = earlier.is_some() && has_password;
-    if (is_privileged && !gains_nothing) || (given.contains(&true) && is_foreign) {
+    if (is_privileged && !gains_nothing) || (given.contains(&true) && is_team(role)) {
         return Err(DatabasesError::Privileged(role.name.clone()));
     }
     let salt = stored.map(|stored| stored.salt_text());

@@ -57,11 +57,19 @@ each_major!(a_team_joins_only_the_groups_that_the_registry_has_for_it, async |la
     }
 
     join(&session, &mut login, &["own"]).await.unwrap();
+    let mut admins_login = new_role("shop", "of_the_cluster");
+    join(&session, &mut admins_login, &["own"]).await.unwrap();
     let mut taken = new_role("team-b", "own");
     taken.claim = assigned(Claim { uid: "of team-b".to_owned(), ..taken.claim });
     edit_role(&session, &mut taken).await.unwrap();
-    ensure_role(&session, &login).await.unwrap_err();
     assert_eq!(session.get::<String>(GROUPS).await, "", "the group is another team's now");
+    ensure_role(&session, &login).await.unwrap_err();
+    run_as(&one, "of_the_cluster", "postgres", "SET ROLE own").await.unwrap();
+
+    taken.claim = assigned(new_role("team-a", "own").claim);
+    edit_role(&session, &mut taken).await.unwrap();
+    ensure_role(&session, &login).await.unwrap();
+    assert_eq!(session.get::<String>(GROUPS).await, "own", "the assignment is taken back");
 });
 
 each_major!(a_membership_follows_a_group_that_is_made_anew_or_renamed, async |lab| {
@@ -102,6 +110,9 @@ each_major!(an_admin_adds_members_and_an_edit_ends_the_memberships_of_every_gran
     edit_role(&session, &mut vault).await.unwrap();
     assert_eq!(run_as(&one, "vault", "postgres", "GRANT staff TO login").await, denied());
     run_as(&one, "vault", "postgres", "SET ROLE staff").await.unwrap();
+    join(&session, &mut vault, &["misspelled"]).await.unwrap_err();
+    assert_eq!(run_as(&one, "vault", "postgres", "SET ROLE staff").await, denied());
+    run_as(&one, "login", "postgres", "SET ROLE staff").await.expect("what the admin has granted stays");
 });
 
 each_major!(a_role_that_has_made_roles_is_reported_as_their_admin, async |lab| {

@@ -134,11 +134,18 @@ each_major!(a_locked_table_postpones_the_whole_change_of_owner, async |lab| {
     let one = trusting(&lab).await;
     let mut shop = shop(&one, "team-a").await;
     run_as(&one, "old", "shop", "CREATE TABLE a (); CREATE TABLE z ()").await.unwrap();
+    shop.grant("new", Access::Write, &[]).edit(&one).await.unwrap();
+    shop.contents.grants.remove("new");
     let busy = one.session_in("shop").await;
     busy.sql("BEGIN; TABLE public.z").await;
     let error = give(&one, &mut shop, "new").await.unwrap_err().to_string();
     assert!(error.contains("lock timeout"), "{error}");
     run_as(&one, "old", "shop", "ALTER TABLE a ADD i int").await.unwrap();
+    run_as(&one, "new", "shop", "DELETE FROM a").await.expect("the coming owner keeps its rights");
+
+    let mut misspelled = shop.clone();
+    let outcome = misspelled.grant("missing", Access::Read, &[]).edit(&one).await;
+    assert!(matches!(outcome, Err(DatabasesError::MissingRole { .. })), "it locks no table: {outcome:?}");
     busy.sql("COMMIT").await;
     shop.apply(&one).await.result.unwrap();
     run_as(&one, "new", "shop", "DROP TABLE a, z").await.unwrap();

@@ -156,6 +156,9 @@ impl Model {
     fn withdraw(&mut self, wanted: &DatabaseManifest, closes: bool) {
         let grants = &mut self.database.grants;
         grants.retain(|role, (access, schemas)| {
+            if *role == wanted.owner {
+                return true;
+            }
             let Some((wanted_access, wanted_schemas)) = wanted.grants.get(role) else { return false };
             *access = (*access).min(*wanted_access);
             schemas.retain(|schema| wanted_schemas.contains(schema));
