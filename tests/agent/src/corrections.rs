@@ -36,14 +36,9 @@ struct Case {
     check: (&'static str, &'static str),
 }
 
-fn cases() -> Vec<Case> {
+fn settings_cases() -> Vec<Case> {
     let parameter = |value: &str| json!({"postgres": {"parameters": {"shared_buffers": value}}});
     let hba = |line: &str| json!({"postgres": {"hba": [line]}});
-    let sql = |keys: &[&str]| {
-        let files: Vec<Value> =
-            keys.iter().map(|key| json!({"configMap": {"name": FILES, "key": key}})).collect();
-        json!({"init": {"sql": files}})
-    };
     vec![
         Case {
             name: "a locale that the image lacks",
@@ -89,10 +84,24 @@ fn cases() -> Vec<Case> {
             correction: hba("hostssl all all 10.0.0.0/8 scram-sha-256"),
             check: ("SELECT count(*)::text FROM pg_hba_file_rules WHERE address = '10.0.0.0'", "1"),
         },
+    ]
+}
+
+fn sql_cases() -> Vec<Case> {
+    let sql = |keys: &[&str]| {
+        let files: Vec<Value> =
+            keys.iter().map(|key| json!({"configMap": {"name": FILES, "key": key}})).collect();
+        json!({"init": {"sql": files}})
+    };
+    let inline =
+        |text: &str| json!({"init": {"sql": [{"configMap": {"name": FILES, "key": "a"}}, {"text": text}]}});
+    vec![
         Case {
             name: "an error in the SQL for a new cluster",
             files: [
-                Some(json!({"a": "CREATE TABLE first (x int);", "b": "SELECT 1;\nCREATE TABLE t (x geometry);"})),
+                Some(
+                    json!({"a": "CREATE TABLE first (x int);", "b": "SELECT 1;\nCREATE TABLE t (x geometry);"}),
+                ),
                 Some(json!({"a": "CREATE TABLE first (x int);", "b": "SET ROLE app; CREATE SCHEMA made;"})),
             ],
             mistake: sql(&["a", "b"]),
@@ -105,6 +114,16 @@ fn cases() -> Vec<Case> {
                                (SELECT nspowner::regrole FROM pg_namespace WHERE nspname = 'made'))",
                 "1 app",
             ),
+        },
+        Case {
+            name: "an error in inline SQL",
+            files: [Some(json!({"a": "CREATE TABLE first AS SELECT 'from a file' AS x;"})), None],
+            mistake: inline("SELECT 1;\nCREATE TABLE t (x geometry);"),
+            field: "problem",
+            code: "OperationFails",
+            message: "correct spec.bootstrap.init.sql[1].text: line 2: type \"geometry\" does not exist",
+            correction: inline("INSERT INTO first VALUES ('inline')"),
+            check: ("SELECT string_agg(x, ', ' ORDER BY x) FROM first", "from a file, inline"),
         },
         Case {
             name: "SQL for a new cluster that is missing",
@@ -121,7 +140,9 @@ fn cases() -> Vec<Case> {
             files: [
                 // The SQL hangs only on `pg-0`, whose address ends in `.1`. That member must give up and
                 // follow its peer.
-                Some(json!({"a": "SELECT pg_sleep(3600) WHERE current_setting('listen_addresses') LIKE '%.1';"})),
+                Some(
+                    json!({"a": "SELECT pg_sleep(3600) WHERE current_setting('listen_addresses') LIKE '%.1';"}),
+                ),
                 None,
             ],
             mistake: sql(&["a"]),
@@ -140,7 +161,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster(&name, async move |cluster| case.run(cluster).await)
     };
     let first_start = on_new_cluster("corrections::a-first-start-that-fails", first_start_fails);
-    cases().into_iter().map(trial).chain([first_start]).collect()
+    settings_cases().into_iter().chain(sql_cases()).map(trial).chain([first_start]).collect()
 }
 
 /// An unreadable report of an import fails the start that follows the first write of the record.

@@ -169,7 +169,7 @@ fn with_login(
     namespace: &str,
 ) -> anyhow::Result<Store> {
     let credentials = || credentials.context("the repository names neither credentialsSecret nor identity");
-    let secret = |key| credentials()?.text(key).map(Secret::new);
+    let secret = |key: &str| credentials()?.text(key).map(Secret::new);
     Ok(match store {
         // A separate pod serves the backup volume. Its Service has the same name as the credentials' Secret.
         api::Store::Volume(_) => Store::Host(Remote {
@@ -186,11 +186,11 @@ fn with_login(
             endpoint: s3.endpoint.clone(),
             region: s3.region.clone(),
             path_style: s3.path_style,
-            login: match s3.identity {
-                Some(identity) => s3_identity(identity, s3.sts_endpoint.as_deref())?,
-                None => {
-                    S3Login::Keys { key: secret(keys::ACCESS_KEY)?, key_secret: secret(keys::SECRET_KEY)? }
-                }
+            login: if let Some(identity) = s3.identity {
+                s3_identity(identity, s3.sts_endpoint.as_deref())?
+            } else {
+                let names = s3.credentials_keys.clone().unwrap_or_default();
+                S3Login::Keys { key: secret(&names.id)?, key_secret: secret(&names.secret)? }
             },
         }),
         api::Store::Azure(azure) => Store::Azure(Azure {

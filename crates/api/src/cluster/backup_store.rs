@@ -100,9 +100,9 @@ pub struct StoreAccess {
         .message("backup.repositories: write prefix without a slash at either end, and only with letters, digits and ._-, such as shop/pg"))]
     pub prefix: Option<String>,
 
-    /// Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
-    /// needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
-    /// Required unless `identity` is set.
+    /// Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, or those of
+    /// `credentialsKeys`. Azure needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service
+    /// account's `key.json`. Required unless `identity` is set.
     // Empty instead of absent, because released agents cannot read a cluster or settings without this field.
     #[serde(default)]
     #[schemars(length(max = 253))]
@@ -126,6 +126,8 @@ pub struct StoreAccess {
 #[x_kube(
     validation = Rule::new(HAS_ONE_LOGIN)
         .message("backup.repositories.s3: write either credentialsSecret, or identity: webIdentity or podIdentity"),
+    validation = Rule::new("!has(self.credentialsKeys) || !has(self.identity)")
+        .message("backup.repositories.s3.credentialsKeys: names keys of credentialsSecret, which an identity does not use; remove it"),
     validation = Rule::new("has(self.stsEndpoint) == (has(self.identity) && self.identity == 'webIdentity')")
         .message("backup.repositories.s3: identity: webIdentity and stsEndpoint need each other; write for example stsEndpoint: sts.eu-central-1.amazonaws.com")
 )]
@@ -152,6 +154,10 @@ pub struct S3 {
     #[serde(flatten)]
     pub access: StoreAccess,
 
+    /// The keys of `credentialsSecret` that hold the credentials, if they have other names than AWS gives them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credentials_keys: Option<S3CredentialsKeys>,
+
     /// Puts the bucket name into the path of each request, not into the host name. Most stores other than AWS
     /// need this option, and so does a bucket with dots in its name.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -169,6 +175,26 @@ pub struct S3 {
     #[x_kube(validation = Rule::new(IS_HOST)
         .message("backup.repositories.s3.stsEndpoint: write the host without https:// and slashes, such as sts.eu-central-1.amazonaws.com"))]
     pub sts_endpoint: Option<String>,
+}
+
+/// The names of two keys in the Secret with the credentials for S3.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct S3CredentialsKeys {
+    /// The key that holds the access key ID.
+    #[serde(default = "default_id_key")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = r"^[A-Za-z0-9._-]+$"))]
+    pub id: String,
+
+    /// The key that holds the secret access key.
+    #[serde(default = "default_secret_key")]
+    #[schemars(length(min = 1, max = 253), regex(pattern = r"^[A-Za-z0-9._-]+$"))]
+    pub secret: String,
+}
+
+impl Default for S3CredentialsKeys {
+    fn default() -> Self {
+        Self { id: default_id_key(), secret: default_secret_key() }
+    }
 }
 
 /// How members get temporary keys for S3: `webIdentity` or `podIdentity`.
@@ -303,6 +329,14 @@ impl Volume {
     pub fn server(&self, own_cluster: &str) -> String {
         names::repository(self.cluster.as_deref().unwrap_or(own_cluster))
     }
+}
+
+fn default_id_key() -> String {
+    keys::ACCESS_KEY.to_owned()
+}
+
+fn default_secret_key() -> String {
+    keys::SECRET_KEY.to_owned()
 }
 
 fn default_region() -> String {

@@ -105,12 +105,12 @@ pub struct Init {
     pub sql: Vec<SqlFile>,
 }
 
-/// A file with SQL, in the cluster's namespace.
+/// SQL, either in a ConfigMap or Secret of the cluster's namespace, or in this manifest.
 #[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[x_kube(
-    validation = Rule::new("has(self.configMap) != has(self.secret)")
-        .message("bootstrap.init.sql: each file needs either configMap or secret; write for example configMap: {name: pg-init, key: schema.sql}")
+    validation = Rule::new("(has(self.configMap) ? 1 : 0) + (has(self.secret) ? 1 : 0) + (has(self.text) ? 1 : 0) == 1")
+        .message("bootstrap.init.sql: each file needs one of configMap, secret and text; write for example configMap: {name: pg-init, key: schema.sql}")
 )]
 pub struct SqlFile {
     /// Reads the file from a ConfigMap.
@@ -120,6 +120,11 @@ pub struct SqlFile {
     /// Reads the file from a Secret, for example because it contains passwords.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub secret: Option<ObjectKey>,
+
+    /// The SQL itself. Whoever can read the PostgresCluster sees it, so put passwords into a `secret`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(min = 1, max = 8192))]
+    pub text: Option<String>,
 }
 
 /// One key of a ConfigMap or Secret.

@@ -41,6 +41,8 @@ pub struct DataOrigin {
 impl DataOrigin {
     pub fn of(spec: &PostgresClusterSpec) -> Self {
         let mut bootstrap = spec.bootstrap.clone();
+        // Inline SQL could exceed what the annotations of a claim may hold.
+        bootstrap.init.sql.retain(|file| file.text.is_none());
         // These options do not change which data a restore gives.
         if let Some(restore) = &mut bootstrap.restore {
             (restore.checks, restore.skip_verification, restore.allow_missing_database) =

@@ -8,7 +8,7 @@ use postgres::Session;
 use serde_json::{Value, json};
 
 use super::fixture::{BackedUpCluster, PREFIX};
-use super::store::ACCESS_KEY;
+use super::store::{ACCESS_KEY, KEY};
 use crate::objects::{
     CLUSTER, CLUSTER_UID, LONG_TIMEOUT, READ_SLICE, WRITE_SLICE, put_config_map, put_secret,
 };
@@ -182,16 +182,21 @@ pub(super) async fn doubts_are_not_none(cluster: &BackedUpCluster) -> anyhow::Re
     let other =
         [("passphrase", "other"), ("AWS_ACCESS_KEY_ID", ACCESS_KEY), ("AWS_SECRET_ACCESS_KEY", "other")];
     put_secret(&cluster.api, "other", &other);
+    put_secret(&cluster.api, "vault", &[("ID", ACCESS_KEY), ("KEY", KEY)]);
     for (change, words) in [
         (json!({"encryptionSecret": "other"}), "another key"),
         (json!({"encryptionSecret": "lost"}), "there is no Secret lost"),
         (json!({"s3": {"credentialsSecret": "other"}}), "403"),
+        (json!({"s3": {"credentialsKeys": {"secret": "KEY"}}}), "the Secret store has no key KEY"),
         (json!({"s3": {"bucket": "missing"}}), "404"),
     ] {
         use_repository(change);
         it.expect_refusal(&[words]).await?;
     }
-    cluster.use_prefix(PREFIX);
+    // The restores and backups below log in with keys of other names.
+    use_repository(
+        json!({"s3": {"credentialsSecret": "vault", "credentialsKeys": {"id": "ID", "secret": "KEY"}}}),
+    );
     cluster.store.stop();
     it.expect_refusal(&["is not created until", "unable to connect"]).await?;
     cluster.store.start().await?;

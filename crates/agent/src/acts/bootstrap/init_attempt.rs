@@ -25,7 +25,7 @@ pub(crate) struct InitAttempt {
 /// A file of `spec.bootstrap.init.sql`, as it was read for this attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct InitSql {
-    /// The ConfigMap or Secret and the key that the SQL came from, for error messages.
+    /// The field of the spec, or the ConfigMap or Secret and the key, that the SQL came from, for error messages.
     pub(crate) source: String,
     pub(crate) script: Script,
 }

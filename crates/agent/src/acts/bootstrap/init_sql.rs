@@ -29,25 +29,32 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(900);
 /// Reads the SQL files, and fails if any is missing or invalid. Call this before creating the data directory.
 pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {
     let mut read = Vec::new();
-    for file in files {
-        let (source, text, contents) = match (&file.config_map, &file.secret) {
-            (Some(at), None) => {
+    for (index, file) in files.iter().enumerate() {
+        read.push(match (&file.config_map, &file.secret, &file.text) {
+            (Some(at), None, None) => {
                 let map = context.calls.get::<ConfigMap>(&context.config.namespace, &at.name).await;
                 let map = map.with_context(|| format!("the ConfigMap {} cannot be read", at.name))?;
                 let text = map.map(|map| text_in_config_map(at, map));
-                (SqlSource { kind: "ConfigMap", at }, text, Contents::Public)
+                SqlSource { kind: "ConfigMap", at }.parse(text, Contents::Public)?
             }
-            (None, Some(at)) => {
+            (None, Some(at), None) => {
                 let secret = context.calls.get::<Secret>(&context.config.namespace, &at.name).await;
                 let secret = secret.with_context(|| format!("the Secret {} cannot be read", at.name))?;
                 let text = secret.map(|secret| text_at_key(at, secret.data.unwrap_or_default()));
-                (SqlSource { kind: "Secret", at }, text, Contents::Secret)
+                SqlSource { kind: "Secret", at }.parse(text, Contents::Secret)?
             }
-            _ => bail!("correct spec.bootstrap.init.sql: each file needs either configMap or secret"),
-        };
-        read.push(source.parse(text, contents)?);
+            (None, None, Some(text)) => {
+                parse_script(format!("spec.bootstrap.init.sql[{index}].text"), text, Contents::Public)?
+            }
+            _ => bail!("correct spec.bootstrap.init.sql: each file needs one of configMap, secret and text"),
+        });
     }
     Ok(read)
+}
+
+fn parse_script(source: String, text: &str, contents: Contents) -> anyhow::Result<InitSql> {
+    let script = Script::parse(text, contents).map_err(|error| anyhow!("correct {source}: {error}"))?;
+    Ok(InitSql { source, script })
 }
 
 /// Runs the files in order. Aborts if another member has initialised the cluster or the spec has changed.
@@ -130,8 +137,7 @@ impl SqlSource<'_> {
             ),
             Some(Err(Unreadable::NotText)) => bail!("correct {source}: it is no text in UTF-8"),
         };
-        let script = Script::parse(&text, contents).map_err(|error| anyhow!("correct {source}: {error}"))?;
-        Ok(InitSql { source, script })
+        parse_script(source, &text, contents)
     }
 }
 
