@@ -36,7 +36,8 @@ mod volume_fault;
 pub use backup::{Backup, BackupSource, BackupType, Repository, Retention, Schedule};
 pub use backup_status::{ArchiveGap, BackupStatus, GapCause, LastBackup, RepositoryStatus};
 pub use backup_store::{
-    Azure, AzureIdentity, Gcs, GcsIdentity, S3, S3Identity, Store, StoreAccess, Volume, keys as backup_keys,
+    Azure, AzureIdentity, Gcs, GcsIdentity, S3, S3CredentialsKeys, S3Identity, Store, StoreAccess, Volume,
+    keys as backup_keys,
 };
 pub use bootstrap::{Bootstrap, Init, LocaleProvider, ObjectKey, SqlFile};
 pub use codes::{FailoverCode, ProblemCode, RefusalCode};
@@ -259,6 +260,16 @@ pub struct PostgresClusterSpec {
     #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["namespace".into()]))]
     pub database_allowances: Vec<crate::databases::Allowance>,
+
+    /// A Secret of yours with the password of the role `bootstrap.init.owner`. The operator copies the password
+    /// into `<cluster>-app`, and never writes to your Secret. When left out, the password stays, or is generated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub app_password_secret: Option<Box<crate::databases::SecretKey>>,
+
+    /// A Secret of yours with the password of the superuser `postgres`. The operator copies the password into
+    /// `<cluster>-superuser`, and never writes to your Secret. When left out, the password stays, or is generated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub superuser_password_secret: Option<Box<crate::databases::SecretKey>>,
 
     /// More keys, annotations and labels of the Secret `<cluster>-app`.
     #[serde(default, skip_serializing_if = "Option::is_none")]

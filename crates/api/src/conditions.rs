@@ -48,9 +48,9 @@ pub mod types {
     /// True while the password in one of the cluster's Secrets fails, because the role was changed with SQL.
     /// With two sites, also while a takeover would change a password.
     pub const PASSWORDS_DIFFER: &str = "PasswordsDiffer";
-    /// True while a password in a Secret has characters that its user has probably not meant.
+    /// True while a password in a Secret looks like a hash, or has characters that its user has probably not meant.
     pub const PASSWORD_SUSPICIOUS: &str = "PasswordSuspicious";
-    /// True while a Secret lacks a key of its template.
+    /// True while a key of a Secret's template cannot be built, so that it is missing or keeps its last value.
     pub const SECRET_KEYS_MISSING: &str = "SecretKeysMissing";
     /// True while this cluster's stuck roll-out keeps the operator's new default image from other clusters.
     pub const UPDATE_BLOCKING: &str = "UpdateBlocking";
@@ -200,6 +200,8 @@ pub mod reasons {
     pub const PASSWORD_MISSING: &str = "PasswordMissing";
     /// A password has characters that nobody types, or that drivers treat differently.
     pub const STRAY_CHARACTERS: &str = "StrayCharacters";
+    /// A password has the form of a SCRAM or MD5 hash. That text logs in, and the password behind it does not.
+    pub const LOOKS_LIKE_HASH: &str = "LooksLikeHash";
     /// Neither a PostgresDatabase nor `bootstrap.init` has the database that a role's Secret names.
     pub const NO_SUCH_RESOURCE: &str = "NoSuchResource";
     /// `update.strategy` is `manual`, so the user must start the roll-out of a new default image.

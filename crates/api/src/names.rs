@@ -212,6 +212,25 @@ pub fn client_secret(cluster: &str) -> String {
     format!("{cluster}-client-tls")
 }
 
+/// All Secrets that the operator may write for a cluster, apart from those of its PostgresRoles.
+pub fn all_secrets(cluster: &str) -> [String; 12] {
+    [
+        superuser_secret,
+        app_secret,
+        databases_secret,
+        backup_key_secret,
+        repository,
+        ca_secret,
+        server_secret,
+        peer_secret,
+        client_secret,
+        proxy_sidecar_secret,
+        proxy_client_secret,
+        proxy_server_secret,
+    ]
+    .map(|name_of| name_of(cluster))
+}
+
 /// The ServiceAccount, Role and RoleBinding of members.
 pub fn member_role(cluster: &str) -> String {
     format!("{cluster}-member")

@@ -21,6 +21,7 @@ use kubernetes::{
 };
 
 pub mod choices;
+pub mod chosen_passwords;
 pub mod claims;
 pub mod facts;
 mod import;
@@ -43,6 +44,7 @@ pub mod volume_faults;
 pub mod volume_note;
 
 use choices::Choices;
+use chosen_passwords::ClusterLogin;
 use facts::{ClusterFacts, is_unscheduled};
 use objects::{CertificateSecrets, ObservedObjects};
 use obstacle::{NOT_STARTED, is_starting};
@@ -215,6 +217,7 @@ async fn read_named_secrets(
     if let Some(tls) = &spec.tls {
         wanted.extend(tls.ca_secret.iter().chain([&tls.secret]).map(|secret| secret.name.clone()));
     }
+    wanted.extend(ClusterLogin::ALL.iter().filter_map(|login| login.source(spec)).map(|it| it.name.clone()));
     wanted.extend(spec.backup.as_ref().and_then(api::Backup::own_volume).map(|_| names::repository(cluster)));
     let mut found = BTreeMap::new();
     for name in wanted {

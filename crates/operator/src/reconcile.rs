@@ -20,6 +20,7 @@ use crate::{
     apply::{ApplyOutcome, apply, renew_certificates},
     build::{build, certificates::rotation::RotationProgress, plan::actions::Progress},
     dereference::{
+        chosen_passwords::ClusterLogin,
         dereference,
         replay::{self, ReplayRefusal},
     },
@@ -53,7 +54,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
 /// - the maintenance window or the dry run that a major upgrade waits for,
 /// - a member that did not say in time which record it knows,
 /// - the kubelet's renewal of a refused token,
-/// - the user's certificate in `spec.tls`,
+/// - the user's certificate in `spec.tls`, or the user's Secrets with passwords,
 /// - the user's copy of a lost backup key,
 /// - a storage driver that may leave a request for a larger volume unanswered, or
 /// - the ConfigMaps and Secrets named by a pod template, if one is missing or the template was rolled back.
@@ -115,7 +116,11 @@ fn schedule_next(
     }
     let replay =
         replay::find_refusals(&results.observed.cluster, &results.observed.objects, results.observed.now);
+    let chosen: Vec<_> =
+        ClusterLogin::ALL.iter().filter_map(|it| results.observed.chosen_password(*it)).collect();
+    let awaits_first_password = !results.observed.has_data() && chosen.iter().any(Result::is_err);
     let is_changing = results.progress != Progress::Settled
+        || awaits_first_password
         || has_begun_change
         || results.leader_answers.is_some()
         || results.observed.facts.outdated_record.is_some()
@@ -140,6 +145,7 @@ fn schedule_next(
         || results.observed.facts.upgrade.is_some()
         || ask_again
         || names_certificate
+        || !chosen.is_empty()
         || results.is_backup_key_lost
         || is_origin_refused
         || results.has_outgrown_member();

@@ -36,6 +36,7 @@ mod inputs;
 mod logical_slots;
 mod major_upgrade;
 mod node_shared;
+mod passwords;
 mod pools;
 mod proxy;
 mod proxy_outdated;

@@ -18,7 +18,13 @@ use kube::ResourceExt as _;
 
 use crate::{
     config::Defaults,
-    dereference::{ObservedCluster, choices::Choices, facts::is_bound, pool_id::PoolId},
+    dereference::{
+        ObservedCluster,
+        choices::Choices,
+        chosen_passwords::{ClusterLogin, PasswordError},
+        facts::is_bound,
+        pool_id::PoolId,
+    },
     liveness,
     ownership::owner_reference,
 };
@@ -189,6 +195,9 @@ pub fn validate_spec(
     let hosts = spec.services.dns_names.iter();
     refusals.extend(hosts.filter_map(|host| dns_names::find_refusal(&name, &namespace, host)));
     refusals.extend(metadata::find_refusals(spec));
+    refusals.extend(
+        ClusterLogin::ALL.into_iter().filter_map(|login| check_password_source(&name, spec, login).err()),
+    );
     let choices = refusals.keep(choices::choose(cluster, earlier, defaults));
     // The spec must still be valid after the upgrade that it asks for.
     let major = choices.as_ref().map(|(choices, _)| choices.version.max(spec.version.unwrap_or_default()));
@@ -242,6 +251,21 @@ fn check_acks(spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
         Err(SpecRefusal::TooManyAcks { acks, instances })
     } else {
         Err(SpecRefusal::TooManyAcksWithSpares { acks, members })
+    }
+}
+
+/// The operator would otherwise adopt the user's Secret and write to it.
+fn check_password_source(
+    cluster: &str,
+    spec: &PostgresClusterSpec,
+    login: ClusterLogin,
+) -> Result<(), SpecRefusal> {
+    match login.source(spec).filter(|source| names::all_secrets(cluster).contains(&source.name)) {
+        Some(own) => Err(SpecRefusal::PasswordSecret {
+            field: login.field(),
+            why: PasswordError::OfOperator(own.name.clone()),
+        }),
+        None => Ok(()),
     }
 }
 

@@ -21,7 +21,9 @@ pub struct SecretTemplate {
     #[schemars(schema_with = "schema::string_map")]
     pub labels: BTreeMap<String, String>,
 
-    /// More keys of the Secret. `$(key)` inserts a generated key such as `uri`, and `$(key:uri)` percent-encodes it.
+    /// More keys of the Secret, or other values for generated ones such as `DATABASE_URL`. `$(key)` inserts a
+    /// generated key such as `uri`. `$(key:uri)` percent-encodes it, `$(key:json)` escapes it for a string of JSON,
+    /// and `$($)` is a dollar sign.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     #[schemars(extend("maxProperties" = 64, "additionalProperties" = {"type": "string", "maxLength": 8192}))]
     pub keys: BTreeMap<String, String>,

@@ -26,6 +26,8 @@ const OF_THE_OPERATOR: &[&str] = &[
     "backup.restoreDrill.serviceAccount",
     "commonMetadata",
     "appSecretTemplate",
+    "appPasswordSecret",
+    "superuserPasswordSecret",
     "services.dnsNames",
     "services.proxy",
     "services.proxyRead",

@@ -20,10 +20,15 @@ pub(super) enum Duty {
     Access,
     VolumeNotes,
     DivergedWalNotes,
-    Passwords,
+    SuperuserSecret,
+    AppSecret,
+    /// The first members will find no password of another owner in these two Secrets.
+    FirstPasswords,
+    /// Clients can read all authorities that they are about to need.
+    ClientTrust,
     Certificates,
-    /// The Secrets that a member needs to start exist, even if they cannot be updated now.
-    SecretsExist,
+    /// The certificates that a member needs to start exist, even if they cannot be updated now.
+    CertificatesExist,
     BackupKey,
     /// The headless, write and read Services exist.
     Services,
@@ -65,7 +70,8 @@ impl Duty {
             | Self::Access
             | Self::VolumeNotes
             | Self::DivergedWalNotes
-            | Self::Passwords
+            | Self::SuperuserSecret
+            | Self::AppSecret
             | Self::BackupKey
             | Self::Services
             | Self::ServiceChanges
@@ -78,13 +84,15 @@ impl Duty {
             | Self::Replay
             | Self::MissingObjects
             | Self::Renewal => &[],
+            Self::FirstPasswords => &[Self::SuperuserSecret, Self::AppSecret],
             // Clients learn of a new authority from the application's Secret.
-            Self::Certificates => &[Self::Passwords],
-            Self::SecretsExist => &[Self::Certificates],
+            Self::ClientTrust => &[Self::AppSecret],
+            Self::Certificates => &[Self::ClientTrust],
+            Self::CertificatesExist => &[Self::Certificates],
             Self::Proxy => &[Self::Access, Self::Certificates],
             // A renamed Service stays until clients can use its successor.
             Self::ServiceRemoval => &[Self::Access, Self::Certificates, Self::Services, Self::TemplateCheck],
-            Self::Record => &[Self::Access, Self::SecretsExist, Self::Services],
+            Self::Record => &[Self::Access, Self::FirstPasswords, Self::CertificatesExist, Self::Services],
             // The settings can begin a major upgrade, which the volumes must know of first.
             Self::Settings => &[Self::TemplateCheck, Self::VolumeNotes, Self::Record],
             Self::Templates => &[Self::Settings],

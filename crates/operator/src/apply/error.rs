@@ -18,6 +18,10 @@ pub enum ApplyError {
         "{kind} {name} belongs to another owner; rename it, or choose another name for the cluster or Service"
     )]
     NameTaken { kind: String, name: String },
+    #[error(
+        "Secret {name} belongs to another owner; rename it, or choose another name for the cluster; if it holds this cluster's password, name the renamed Secret in spec.{field}"
+    )]
+    LoginSecretTaken { name: String, field: &'static str },
     #[error("{kind} {name} of a deleted cluster still exists; the operator waits until it is gone")]
     Leaving { kind: String, name: String },
     #[error(
@@ -76,6 +80,7 @@ impl ApplyError {
             | Self::AutoGrow { source, .. } => Some(source),
             Self::Certificates { .. }
             | Self::NameTaken { .. }
+            | Self::LoginSecretTaken { .. }
             | Self::LoadBalancerClass { .. }
             | Self::Leaving { .. }
             | Self::Finalizing { .. }
@@ -91,7 +96,7 @@ impl ApplyError {
     pub fn refusal(&self) -> Option<(&'static str, String)> {
         let class = self.call().map(CallError::class);
         let reason = match self {
-            Self::NameTaken { .. } => reasons::NAME_TAKEN,
+            Self::NameTaken { .. } | Self::LoginSecretTaken { .. } => reasons::NAME_TAKEN,
             Self::Certificates { .. }
             | Self::Finalizing { .. }
             | Self::LoadBalancerClass { .. }

@@ -19,7 +19,10 @@ use crate::{
         metadata::retaining_annotations,
         secrets::{SUPERUSER, password_of, text},
     },
-    dereference::{ObservedCluster, claims, objects::ObservedObjects, volume_note::VolumeNote},
+    dereference::{
+        ObservedCluster, chosen_passwords::ClusterLogin, claims, objects::ObservedObjects,
+        volume_note::VolumeNote,
+    },
     validate::cluster::ValidatedCluster,
     writes,
 };
@@ -67,20 +70,21 @@ pub(super) async fn add_annotations<K: Object>(
     patch_metadata(calls, object, &json!({"uid": object.uid(), "annotations": wanted})).await
 }
 
-/// Adds the cluster's label to user-created password Secrets, so that the operator treats them as its own.
-pub(super) async fn adopt_secrets(
+/// Adds the cluster's label to a user-created password Secret, so that the operator treats it as its own.
+pub(super) async fn adopt_secret(
     calls: &Calls,
     cluster: &ValidatedCluster,
-    observed: &ObservedObjects,
+    login: ClusterLogin,
+    secret: &Secret,
 ) -> Result<(), ApplyError> {
-    let secrets =
-        [(&observed.app, cluster.spec.bootstrap.init.owner.as_str()), (&observed.superuser, SUPERUSER)];
-    for (secret, user) in secrets {
-        if let Some(secret) = secret.as_ref().filter(|secret| is_made_for(secret, user)) {
-            let metadata = json!({"uid": secret.uid(), "labels": {labels::CLUSTER: cluster.name}});
-            patch_metadata(calls, secret, &metadata).await?;
-            tracing::info!(cluster = cluster.name, secret = secret.name_any(), "adopted a Secret");
-        }
+    let user = match login {
+        ClusterLogin::App => cluster.spec.bootstrap.init.owner.as_str(),
+        ClusterLogin::Superuser => SUPERUSER,
+    };
+    if is_made_for(secret, user) {
+        let metadata = json!({"uid": secret.uid(), "labels": {labels::CLUSTER: cluster.name}});
+        patch_metadata(calls, secret, &metadata).await?;
+        tracing::info!(cluster = cluster.name, secret = secret.name_any(), "adopted a Secret");
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 use api::{conditions::reasons, major_upgrade::UpgradeSettings, names};
 use futures::TryFutureExt as _;
-use k8s_openapi::api::core::v1::{Secret, Service};
+use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
 use kubernetes::{
     Calls,
@@ -29,12 +29,13 @@ use crate::{
         certificates::{Certificates, stored::StoredCertificates},
         config_map, metadata,
         objects::DesiredObjects,
-        secrets::foreign_namespace,
     },
-    dereference::ObservedCluster,
+    dereference::{ObservedCluster, chosen_passwords::ClusterLogin},
     ownership::has_cluster_label,
     validate::cluster::ValidatedCluster,
 };
+
+mod passwords;
 
 pub(super) async fn write_spec(
     applier: &Applier,
@@ -122,23 +123,20 @@ impl SpecWriter<'_> {
         let Self { applier, observed, cluster, objects, .. } = self;
         let ApplyOutcome { duties, changes, rotation, is_backup_key_lost, .. } = outcome;
         let existing = &observed.objects;
-        let mut note_replacement = |before: Option<&Secret>, secret: &Secret| {
-            if before.is_none() && observed.has_data() {
-                changes.replaced_secrets.push(secret.name_any());
-            }
-        };
-        let passwords = async {
-            retained_objects::adopt_secrets(applier.calls(), cluster, existing).await?;
-            for (before, secret) in [(&existing.superuser, &objects.superuser), (&existing.app, &objects.app)]
-            {
-                applier.apply(cluster, secret).await?;
-                note_replacement(before.as_ref(), secret);
-            }
-            Ok(())
-        };
-        if duties.run(Duty::Passwords, passwords).await.is_some() {
-            changes.copied_from =
-                existing.app.as_ref().and_then(|it| foreign_namespace(it, &cluster.namespace));
+        for (duty, login, wanted) in [
+            (Duty::SuperuserSecret, ClusterLogin::Superuser, objects.superuser.as_ref()),
+            (Duty::AppSecret, ClusterLogin::App, objects.app.as_ref()),
+        ] {
+            duties
+                .run(duty, passwords::write_login_secret(applier, observed, cluster, login, wanted, changes))
+                .await;
+        }
+        let has_members = existing.stateful_set.is_some() || !existing.pods.is_empty();
+        if has_members || [Duty::SuperuserSecret, Duty::AppSecret].into_iter().all(|it| duties.is_done(it)) {
+            duties.record(Duty::FirstPasswords, Ok(()));
+        }
+        if !objects.changes_authorities || (objects.app.is_some() && duties.is_done(Duty::AppSecret)) {
+            duties.record(Duty::ClientTrust, Ok(()));
         }
 
         let Certificates { authority, server, peer, client, .. } = &objects.certificates;
@@ -147,7 +145,9 @@ impl SpecWriter<'_> {
                 return Err(ApplyError::Certificates { report });
             }
             applier.apply(cluster, authority).await?;
-            note_replacement(existing.certificates.authority.as_ref(), authority);
+            if existing.certificates.authority.is_none() && observed.has_data() {
+                changes.replaced_secrets.push(authority.name_any());
+            }
             for secret in [server, peer, client] {
                 applier.apply(cluster, secret).await?;
             }
@@ -156,8 +156,8 @@ impl SpecWriter<'_> {
         let is_written = duties.run(Duty::Certificates, certificates).await.is_some();
         rotation.clone_from(&objects.certificates.rotation);
         rotation.completed.take_if(|_| !is_written);
-        if is_written || has_member_secrets(observed) {
-            duties.record(Duty::SecretsExist, Ok(()));
+        if is_written || has_member_certificates(observed) {
+            duties.record(Duty::CertificatesExist, Ok(()));
         }
 
         let key = backup_key::check_or_create(applier, observed, Some(cluster), is_backup_key_lost);
@@ -243,10 +243,9 @@ impl SpecWriter<'_> {
     }
 }
 
-fn has_member_secrets(ObservedCluster { objects, facts, .. }: &ObservedCluster) -> bool {
-    let leaves = objects.certificates.leaves().map(|(_, secret)| secret);
-    let mut all = leaves.into_iter().chain([objects.superuser.as_ref(), objects.app.as_ref()]);
-    all.all(|secret| secret.is_some_and(|secret| has_cluster_label(secret, &facts.cluster)))
+fn has_member_certificates(ObservedCluster { objects, facts, .. }: &ObservedCluster) -> bool {
+    let mut leaves = objects.certificates.leaves().into_iter();
+    leaves.all(|(_, secret)| secret.is_some_and(|secret| has_cluster_label(secret, &facts.cluster)))
 }
 
 /// Creates the record of a new cluster. Returns false if an earlier attempt has already created it.

@@ -22,7 +22,7 @@ use super::{
     routes, secrets, services, volume_note,
 };
 use crate::{
-    dereference::{ObservedCluster, volume_note::VolumeNote},
+    dereference::{ObservedCluster, chosen_passwords::ClusterLogin, volume_note::VolumeNote},
     validate::cluster::ValidatedCluster,
 };
 
@@ -31,9 +31,13 @@ pub struct DesiredObjects {
     pub service_account: ServiceAccount,
     pub role: Role,
     pub role_binding: RoleBinding,
-    pub superuser: Secret,
-    pub app: Secret,
+    /// `None` while the user's Secret with the password is awaited.
+    pub superuser: Option<Secret>,
+    /// `None` while the user's Secret with the password is awaited.
+    pub app: Option<Secret>,
     pub certificates: Certificates,
+    /// Whether `certificates` change, or are about to change, which authorities clients must trust.
+    pub changes_authorities: bool,
     /// Why no certificate can be issued. `certificates` then has the existing Secrets, which must not be written.
     pub certificate_fault: Option<String>,
     pub headless: Service,
@@ -83,8 +87,20 @@ pub fn build_objects(
         service_account: rbac::service_account(cluster),
         role,
         role_binding: rbac::role_binding(cluster),
-        superuser: secrets::superuser(cluster, existing.superuser.as_ref()),
-        app: secrets::app(cluster, existing.app.as_ref(), &certificates.bundle, existing.proxy.as_ref()),
+        superuser: secrets::wanted_password(observed, ClusterLogin::Superuser)
+            .map(|password| secrets::superuser(cluster, existing.superuser.as_ref(), password)),
+        app: secrets::wanted_password(observed, ClusterLogin::App).map(|password| {
+            secrets::app(
+                cluster,
+                existing.app.as_ref(),
+                &password,
+                &certificates.bundle,
+                existing.proxy.as_ref(),
+            )
+        }),
+        changes_authorities: certificates::keep(&existing.certificates).is_some_and(|present| {
+            present.bundle != certificates.bundle || present.rotation != certificates.rotation
+        }),
         certificates,
         certificate_fault,
         headless: services::headless(cluster),

@@ -1,6 +1,7 @@
 //! Builds the Secrets with the passwords of the superuser and the application.
 //!
-//! The operator generates a password only if the Secret has none, and never changes an existing one. Each
+//! The operator generates a password only if the Secret has none and the spec names no Secret of the user's.
+//! It changes an existing password only to the one that the user has chosen. Each
 //! write is conditional on the resourceVersion that was read, so a user's concurrent change is never
 //! overwritten. Addresses and URIs in the Secret are kept up to date. These Secrets outlive a cluster with
 //! `deletionPolicy: Retain` (K15).
@@ -12,7 +13,10 @@ use k8s_openapi::{ByteString, api::core::v1::Secret};
 use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::metadata;
-use crate::{dereference::proxy::ObservedProxy, validate::cluster::ValidatedCluster};
+use crate::{
+    dereference::{ObservedCluster, chosen_passwords::ClusterLogin, proxy::ObservedProxy},
+    validate::cluster::ValidatedCluster,
+};
 
 pub mod stray_characters;
 pub mod template;
@@ -39,8 +43,17 @@ pub fn text(secret: &Secret, key: &str) -> Option<String> {
 
 const DESCRIPTION: &str = "kubernetes.io/description";
 
-pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>) -> Secret {
-    let password = kept_or_new(there);
+/// The chosen password, or else the present one, or else a new one. `None` while the cluster waits for a chosen
+/// password, because a generated one would be set, and perhaps read by applications, in the meantime.
+pub fn wanted_password(observed: &ObservedCluster, login: ClusterLogin) -> Option<String> {
+    let present = observed.login_secret(login).and_then(password_of);
+    match observed.chosen_password(login) {
+        Some(chosen) => chosen.ok().or(present),
+        None => Some(present.unwrap_or_else(random_password)),
+    }
+}
+
+pub fn superuser(cluster: &ValidatedCluster, there: Option<&Secret>, password: String) -> Secret {
     let data = [("username", SUPERUSER.to_owned()), ("user", SUPERUSER.to_owned()), ("password", password)];
     let mut secret = opaque(cluster, names::superuser_secret(&cluster.name), there, bytes(data));
     let description = format!(
@@ -106,10 +119,10 @@ const SSL_MODE: &str = "require";
 pub fn app(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
+    password: &str,
     authority: &str,
     observed: Option<&ObservedProxy>,
 ) -> Secret {
-    let password = kept_or_new(there);
     let init = &cluster.spec.bootstrap.init;
     let host_of = |service: String| names::service_host(&service, &cluster.namespace);
     // Passwords must not be sent to the Service of another owner.
@@ -139,10 +152,10 @@ pub fn app(
         read: Some(Destination::direct(read)),
         authority: authority.to_owned(),
     };
-    let login = Login { user: &init.owner, password: &password, database: &init.database };
+    let login = Login { user: &init.owner, password, database: &init.database };
     let mut secret = opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&address));
     if let Some(wanted) = &cluster.spec.app_secret_template {
-        template::add_to(&mut secret, wanted);
+        template::add_to(&mut secret, wanted, there);
     }
     secret
 }
@@ -298,10 +311,6 @@ impl Login<'_> {
         );
         [host.clone(), uri, libpq_uri, jdbc_uri]
     }
-}
-
-fn kept_or_new(there: Option<&Secret>) -> String {
-    there.and_then(password_of).unwrap_or_else(random_password)
 }
 
 fn opaque(

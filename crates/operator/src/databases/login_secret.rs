@@ -15,6 +15,7 @@ use super::{databases_secret::digest_of, resource::ResourceRefusal};
 use crate::build::secrets::{
     ClusterAddress, Login, VERIFIER, is_optional_key, password_of, random_password, template, text,
 };
+use crate::dereference::chosen_passwords::read_password;
 
 /// A password, with the value of the annotation `labels::ROTATE_PASSWORD` that it answers.
 pub(super) struct Password {
@@ -125,7 +126,7 @@ pub(super) fn build_secret(
     let mut secret =
         Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() };
     if let Some(wanted) = &role.spec.secret_template {
-        template::add_to(&mut secret, wanted);
+        template::add_to(&mut secret, wanted, there);
     }
     (secret, verifier)
 }
@@ -140,23 +141,8 @@ pub(super) fn user_password(
     key: &str,
     secret: Option<&Secret>,
 ) -> Result<String, ResourceRefusal> {
-    let missing = |what: String| Err(ResourceRefusal::new(reasons::PASSWORD_MISSING, what));
-    if let Err(invalid) = kubernetes::check_name(name) {
-        return missing(format!("spec.passwordSecret.name: {invalid}; write the name of a Secret"));
-    }
-    let Some(secret) = secret else {
-        return missing(format!("spec.passwordSecret: there is no Secret {name}; make it"));
-    };
-    let value = secret.data.as_ref().and_then(|data| data.get(key));
-    match value.map(|ByteString(value)| String::from_utf8(value.clone())) {
-        Some(Ok(password)) if !password.is_empty() && !password.contains('\0') => Ok(password),
-        Some(_) => missing(format!(
-            "spec.passwordSecret: {key} in the Secret {name} is empty or not a text in UTF-8; store the password again"
-        )),
-        None => missing(format!(
-            "spec.passwordSecret: the Secret {name} has no key {key}; add it, or correct key"
-        )),
-    }
+    read_password(name, key, secret)
+        .map_err(|why| ResourceRefusal::new(reasons::PASSWORD_MISSING, why.describe("passwordSecret")))
 }
 
 /// Whether the existing Secret has every wanted entry, label and annotation. It may have others too,

@@ -9,13 +9,11 @@ use kubernetes::{conditions::WantedCondition, nodes::NodeLookup};
 
 use super::{
     agent_revision, backup, image_conditions, import, inputs::StatusInputs, logical_slots, major_upgrade,
-    node_shared, pools, proxy, proxy_outdated, ready::ready, restore, storage_low, volume_fault, zone_loss,
+    node_shared, passwords, pools, proxy, proxy_outdated, ready::ready, restore, storage_low, volume_fault,
+    zone_loss,
 };
 use crate::{
-    build::{
-        plan::actions::Progress,
-        secrets::{stray_characters, template},
-    },
+    build::{plan::actions::Progress, secrets::template},
     dereference::{ObservedCluster, claims, older_messages, pool_id::PoolId},
     liveness,
     validate::memory,
@@ -44,8 +42,8 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     );
     let choices = inputs.choices.as_ref();
     all.extend(choices.and_then(|it| agent_revision::agent_outdated(&inputs.observed.cluster, it)));
-    all.extend(passwords(inputs));
-    all.extend(suspicious_passwords(inputs));
+    all.extend(passwords::differ(inputs));
+    all.extend(passwords::suspicious(inputs.observed));
     all.extend(proxy::proxy_ready(inputs));
     all.extend(proxy_outdated::proxy_outdated(inputs));
     all.extend(volume_fault::volume_faulty(inputs));
@@ -260,6 +258,9 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             if let Some((reason, why)) = &of_pools {
                 return WantedCondition::new(types::SPEC_VALID, false, *reason, why.clone());
             }
+            if let Some(why) = passwords::find_missing(inputs.observed) {
+                return no(reasons::PASSWORD_MISSING, why);
+            }
             let nodes = inputs.observed.objects.nodes.iter().filter_map(|(name, node)| match node {
                 NodeLookup::Known(node) => Some((name.as_str(), node.allocatable_memory.as_deref()?)),
                 NodeLookup::Missing | NodeLookup::Unknown => None,
@@ -381,21 +382,6 @@ fn halted(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
             api::names::labels::RESTARTED_AT
         ),
     ))
-}
-
-/// This condition exists only while a password in a Secret differs from the role's password.
-fn passwords(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
-    let mut members = inputs.reported_members().iter();
-    let why = members.find_map(|member| member.passwords_differ.as_deref())?;
-    let message = format!("{why}; see docs/operations.md#passwords");
-    Some(WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message))
-}
-
-fn suspicious_passwords(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
-    let objects = &inputs.observed.objects;
-    stray_characters::condition(
-        [&objects.app, &objects.superuser].into_iter().flatten().map(|it| (it, "password")),
-    )
 }
 
 fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {

@@ -76,6 +76,7 @@ pub(super) async fn send_events(
         (types::IMPORT_SOURCE_CHANGED, "True"),
         (types::IMPORT_SOURCE_CHANGED, "Unknown"),
         (types::PASSWORD_SUSPICIOUS, "True"),
+        (types::SECRET_KEYS_MISSING, "True"),
         (types::CERTIFICATES_VALID, "False"),
         (types::BACKUP_HEALTHY, "False"),
     ] {

@@ -3,13 +3,15 @@
 use api::conditions::{reasons, types};
 use kubernetes::conditions::WantedCondition;
 
-use super::{conditions::describe, import, inputs::StatusInputs};
+use super::{conditions::describe, import, inputs::StatusInputs, passwords};
 use crate::dereference::{obstacle::PodObstacle, older_messages};
 
 /// The condition `Ready` while the cluster has no data yet. There is no leader to summarize problems, so the
 /// message lists the problems of all members. If there are none, it says how far they have come.
 pub(super) fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
-    let refusal = inputs.refusal.iter().map(|(_, why)| (None, why.as_str()));
+    let missing_password = passwords::find_missing(inputs.observed);
+    let refusal = inputs.refusal.iter().map(|(_, why)| why).chain(&missing_password);
+    let refusal = refusal.map(|why| (None, why.as_str()));
     let failed_import = import::describe_failure(inputs.observed);
     let importer = failed_import.as_ref().map(|(member, _)| *member);
     let reported = inputs.reported_members().iter();

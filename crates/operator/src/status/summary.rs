@@ -33,6 +33,8 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
         {
             Some(types::RECONCILING)
         }
+        // Another controller may be about to write the Secret.
+        (types::SPEC_VALID, false, reasons::PASSWORD_MISSING) => Some(types::RECONCILING),
         (types::READY, false, reasons::RECORD_LOST) if is_tampered => Some(types::STALLED),
         (types::READY, false, reasons::CANNOT_INITIALISE) if super::import::is_given_up(inputs.observed) => {
             Some(types::STALLED)

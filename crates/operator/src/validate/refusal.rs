@@ -18,6 +18,8 @@ pub enum SpecRefusal {
     /// The cluster's name cannot serve as the prefix of other objects' names.
     #[error("metadata.name: {name:?} must be a DNS label of at most 40 characters that begins with a letter")]
     Name { name: String },
+    #[error("{field}: {why}")]
+    PasswordSecret { field: &'static str, why: crate::dereference::chosen_passwords::PasswordError },
     #[error("appSecretTemplate.keys: {0}")]
     SecretKey(crate::build::secrets::template::TemplateError),
     #[error(

@@ -13,7 +13,7 @@ use crate::{
 async fn a_password_that_was_changed_since_it_was_read_is_not_put_back() {
     let cluster = accepted("");
     let version = |version: &str| {
-        let mut secret = secrets::app(&cluster, None, "CA", None);
+        let mut secret = secrets::app(&cluster, None, "password", "CA", None);
         secret.metadata.resource_version = Some(version.to_owned());
         secret
     };
@@ -25,12 +25,18 @@ async fn a_password_that_was_changed_since_it_was_read_is_not_put_back() {
         if is_stale { failure(409, "Conflict", "") } else { (200, stored.clone()) }
     });
     let applier = Applier::new(calls);
-    let error = applier.apply(&cluster, &secrets::app(&cluster, Some(&read), "CA", None)).await.unwrap_err();
+    let error = applier
+        .apply(&cluster, &secrets::app(&cluster, Some(&read), "password", "CA", None))
+        .await
+        .unwrap_err();
     assert_eq!(error.call().unwrap().class(), ErrorClass::Conflict, "the stale write is refused");
 
     // With the current `resourceVersion`, the first apply writes and the next two write nothing (L2).
     for _ in 0..3 {
-        applier.apply(&cluster, &secrets::app(&cluster, Some(&changed), "CA", None)).await.unwrap();
+        applier
+            .apply(&cluster, &secrets::app(&cluster, Some(&changed), "password", "CA", None))
+            .await
+            .unwrap();
     }
     let requests = requests.lock().unwrap();
     let writes = requests.iter().filter(|request| request.method() == Method::PATCH);

@@ -1,7 +1,7 @@
 //! Tests the Kubernetes objects that the operator builds: snapshots for the minimal manifest, and assertions
 //! about important fields.
 
-use crate::common::{accepted, default_hash, default_template, plain_settings, pod_names};
+use crate::common::{accepted, default_hash, default_template, plain_settings, pod_names, wanted_password};
 use jiff::Timestamp;
 use k8s_openapi::{
     api::{
@@ -18,7 +18,7 @@ use operator::{
         plan::actions::MemberInstructions,
         rbac, secrets, services, stateful_set,
     },
-    dereference::{objects::CertificateSecrets, proxy::ProxySecrets},
+    dereference::{chosen_passwords::ClusterLogin, objects::CertificateSecrets, proxy::ProxySecrets},
     validate::cluster::ValidatedCluster,
 };
 
@@ -199,9 +199,10 @@ fn passwords_and_uris_of_the_application() {
         data: Some(secrets::bytes([("password", "p/w".to_owned())])),
         ..Secret::default()
     };
-    let secret = secrets::app(&minimal(), Some(&there), "CA", None);
+    let secret =
+        secrets::app(&minimal(), Some(&there), &wanted_password(&there, ClusterLogin::App), "CA", None);
     assert_eq!(secret.metadata.resource_version.as_deref(), Some("7"), "the write has a precondition");
-    assert_eq!(secrets::app(&minimal(), None, "CA", None).metadata.resource_version, None);
+    assert_eq!(secrets::app(&minimal(), None, "password", "CA", None).metadata.resource_version, None);
     let text = |key: &str| secrets::text(&secret, key).unwrap();
     assert_eq!(text("host"), "pg-pgwrite.shop.svc");
     let uri = "postgresql://app:p%2Fw@pg-pgwrite.shop.svc:5432/app?sslmode=require";
@@ -225,7 +226,8 @@ fn passwords_and_uris_of_the_application() {
 #[test]
 fn the_application_finds_every_part_under_the_names_that_tools_expect() {
     let there = Secret { data: Some(secrets::bytes([("password", "p/w".to_owned())])), ..Secret::default() };
-    let secret = secrets::app(&minimal(), Some(&there), "CA", None);
+    let secret =
+        secrets::app(&minimal(), Some(&there), &wanted_password(&there, ClusterLogin::App), "CA", None);
     let text =
         |key: &str| secrets::text(&secret, key).unwrap_or_else(|| panic!("the app Secret has no {key}"));
     for (keys, value) in [

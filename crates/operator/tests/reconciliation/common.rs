@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{MemberSettings, PostgresCluster};
 use jiff::Timestamp;
-use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec};
+use k8s_openapi::api::core::v1::{Pod, PodTemplateSpec, Secret};
 use kubernetes::record::RecordRead;
 use operator::{
-    build::{config_map, plan::actions::MemberInstructions, pod, stateful_set},
+    build::{config_map, plan::actions::MemberInstructions, pod, secrets, stateful_set},
     config::Defaults,
     dereference::{
         ObservedCluster,
+        chosen_passwords::ClusterLogin,
         objects::{CertificateSecrets, ObservedObjects},
         pool_objects::PoolObjects,
         references::ObservedReferences,
@@ -130,6 +131,14 @@ pub(crate) fn nothing() -> ObservedObjects {
         slices: BTreeMap::new(),
         proxy: None,
     }
+}
+
+/// The password that a cluster without a chosen one gets if this is its Secret for `login`.
+pub(crate) fn wanted_password(there: &Secret, login: ClusterLogin) -> String {
+    let of = |wanted| (login == wanted).then(|| there.clone());
+    let objects =
+        ObservedObjects { app: of(ClusterLogin::App), superuser: of(ClusterLogin::Superuser), ..nothing() };
+    secrets::wanted_password(&observed_at(Timestamp::UNIX_EPOCH, &with_spec(""), &objects), login).unwrap()
 }
 
 pub(crate) fn lease(record: &Value) -> Value {

@@ -1,10 +1,14 @@
 //! Tests what applications get from the Secrets of logins, and what the status says about their passwords.
 
+mod own_passwords;
+mod templates;
+
 use jiff::Timestamp;
-use k8s_openapi::{ByteString, api::core::v1::Secret};
+use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::Condition};
 use operator::{
     build::{
-        certificates,
+        self, certificates,
+        network_policy::OperatorPods,
         secrets::{self, ClusterAddress, Login, text},
     },
     dereference::objects::{CertificateSecrets, ObservedObjects},
@@ -14,10 +18,29 @@ use operator::{
 
 use crate::common::{accepted, defaults, member_pod, nothing, observed_at, with_spec};
 
+/// Reconciles a cluster with this spec, and stores its two logins and its CA in `objects`. Returns the conditions.
+fn reconcile(spec: &str, objects: &mut ObservedObjects) -> Vec<Condition> {
+    let observe = |objects: &ObservedObjects| observed_at(Timestamp::now(), &with_spec(spec), objects);
+    let observed = observe(objects);
+    let desired = build::build(&observed, &validate(&observed, &defaults()), &OperatorPods::default());
+    let desired = desired.unwrap().objects.unwrap();
+    (objects.app, objects.superuser) = (desired.app, desired.superuser);
+    objects.certificates.authority = Some(desired.certificates.authority);
+    compute_status(&StatusInputs::of_observed(&observe(objects))).conditions
+}
+
+fn find<'a>(conditions: &'a [Condition], type_: &str) -> Option<&'a Condition> {
+    conditions.iter().find(|condition| condition.type_ == type_)
+}
+
+fn app_key(objects: &ObservedObjects, key: &str) -> Option<String> {
+    text(objects.app.as_ref()?, key)
+}
+
 #[test]
 fn names_are_percent_encoded_in_every_uri() {
     let cluster = accepted("  proxy: {}");
-    let app = secrets::app(&cluster, None, "CA", None);
+    let app = secrets::app(&cluster, None, "password", "CA", None);
     let address = ClusterAddress::from_app_secret(&app, &cluster.spec).unwrap();
     let entries = Login { user: "A.b@example.com", password: "p", database: "1@Db" }.entries(&address);
     let secret = Secret { data: Some(entries), ..Secret::default() };
@@ -49,7 +72,7 @@ fn the_read_host_leads_to_a_server_whose_certificate_names_it() {
         let (now, pods) = (Timestamp::now(), (0..ready).map(|ordinal| member_pod(ordinal, true)).collect());
         let observed = observed_at(now, &with_spec(spec), &ObservedObjects { pods, ..nothing() });
         let cluster = validate(&observed, &defaults()).cluster.unwrap();
-        let made = secrets::app(&cluster, app.as_ref(), "CA", None);
+        let made = secrets::app(&cluster, app.as_ref(), "password", "CA", None);
         let host = text(&made, "read-host").unwrap();
         assert_eq!(host, format!("{service}.shop.svc"), "{spec} with {ready} ready");
         let server =
@@ -60,8 +83,13 @@ fn the_read_host_leads_to_a_server_whose_certificate_names_it() {
 }
 
 #[test]
-fn stray_characters_in_the_clusters_passwords_are_named() {
-    let cases: [(&[u8], Option<&str>); 11] = [
+fn stray_characters_and_hashes_in_the_clusters_passwords_are_named() {
+    let hash = postgres::catalog::scram::Verifier::new("hunter2");
+    let cases: [(&[u8], Option<&str>); 15] = [
+        (hash.as_str().as_bytes(), Some("is a hash")),
+        (b"md50123456789abcdef0123456789abcdef", Some("is a hash")),
+        (b"md5 is no good", None),
+        (b"SCRAM-SHA-256$is a name", None),
         (b"hunter2", None),
         (b"a@b:c/d?e#f%41+g h&i", None),
         ("P\u{e4}ssword\u{20ac}\u{5bc6}".as_bytes(), None),

@@ -48,7 +48,7 @@ fn offer(objects: &mut ObservedObjects, files: &[String; 3]) -> (bool, String) {
     objects.named_secrets.insert("mine".to_owned(), secret("ca.crt", files));
     let mut made = certificates::build(&cluster, &objects.certificates, &[].into(), now).unwrap();
     foreign_certificate::substitute(&mut made, &cluster, objects, now);
-    objects.app = Some(secrets::app(&cluster, None, &made.bundle, None));
+    objects.app = Some(secrets::app(&cluster, None, "password", &made.bundle, None));
     let is_used = files[0].ends_with(&text(&made.server, "tls.crt").unwrap());
     let existing = &mut objects.certificates;
     (existing.server, existing.peer, existing.client) =

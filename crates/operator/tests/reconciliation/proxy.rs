@@ -203,20 +203,23 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
     let default = accepted("  proxy: {default: true, holdTimeout: 9500ms}");
     let key = |secret: &Secret, key| text(secret, key).unwrap_or_default();
     let routed = ObservedProxy { routed: ["u".to_owned()].into(), ..ObservedProxy::default() };
-    let direct = secrets::app(&plain, None, "CA", None);
-    let both = secrets::app(&beside, Some(&direct), "CA", Some(&routed));
+    let direct = secrets::app(&plain, None, "password", "CA", None);
+    let both = secrets::app(&beside, Some(&direct), "password", "CA", Some(&routed));
     assert_eq!(key(&both, "libpq-uri"), key(&direct, "libpq-uri"));
     assert!(
         key(&both, "proxy-libpq-uri")
             .contains("@pg-pgproxy.shop.svc:5432/app?sslmode=require&connect_timeout=32&")
     );
     assert!(key(&both, "proxy-read-uri").contains("@pg-pgproxy-read.shop.svc:5432/app"));
-    let alone = secrets::app(&accepted("  proxy: {}\n  instances: 1"), None, "CA", None);
+    let alone = secrets::app(&accepted("  proxy: {}\n  instances: 1"), None, "password", "CA", None);
     assert_eq!(key(&alone, "proxy-read-host"), "pg-pgproxy.shop.svc", "there is no standby");
 
-    assert!(!secrets::names_proxy(&secrets::app(&default, Some(&direct), "CA", None)));
-    assert!(secrets::names_proxy(&secrets::app(&default, None, "CA", None)), "nobody uses a new Secret yet");
-    let moved = secrets::app(&default, Some(&direct), "CA", Some(&routed));
+    assert!(!secrets::names_proxy(&secrets::app(&default, Some(&direct), "password", "CA", None)));
+    assert!(
+        secrets::names_proxy(&secrets::app(&default, None, "password", "CA", None)),
+        "nobody uses a new Secret yet"
+    );
+    let moved = secrets::app(&default, Some(&direct), "password", "CA", Some(&routed));
     for (ordinary, of_proxy) in
         [("PGHOST", "proxy-host"), ("DATABASE_URL", "proxy-uri"), ("jdbc-url", "proxy-jdbc-uri")]
     {
@@ -225,8 +228,12 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
         );
     }
     assert_eq!(key(&moved, "PGCONNECT_TIMEOUT"), "15");
-    assert_eq!(secrets::app(&default, Some(&moved), "CA", None).data, moved.data, "an outage moves nothing");
-    assert_eq!(secrets::app(&plain, Some(&moved), "CA", Some(&routed)).data, direct.data);
+    assert_eq!(
+        secrets::app(&default, Some(&moved), "password", "CA", None).data,
+        moved.data,
+        "an outage moves nothing"
+    );
+    assert_eq!(secrets::app(&plain, Some(&moved), "password", "CA", Some(&routed)).data, direct.data);
 
     // The Secret of a PostgresRole is made from this one.
     let address = ClusterAddress::from_app_secret(&moved, &default.spec).unwrap();

@@ -8,7 +8,7 @@ pub(crate) mod samples;
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{default_hash, default_template, defaults, nothing, observed_at};
+use crate::common::{default_hash, default_template, defaults, nothing, observed_at, wanted_password};
 use api::{
     MemberSettings, Pinned, PostgresCluster, names,
     requests::{Promote, Request as _},
@@ -27,6 +27,7 @@ use operator::{
         secrets, services, stateful_set,
     },
     config::Defaults,
+    dereference::chosen_passwords::ClusterLogin,
     dereference::proxy::ProxySecrets,
     dereference::{
         facts::template_hash,
@@ -169,7 +170,8 @@ fn passwords_stay() {
         let sample = folder.join("secret-app.json");
         let app: Secret = read(&sample);
         let authority = secrets::text(&app, "ca.crt").unwrap();
-        let today = secrets::app(&cluster, Some(&app), &authority, None);
+        let today =
+            secrets::app(&cluster, Some(&app), &wanted_password(&app, ClusterLogin::App), &authority, None);
         let released = app.data.as_ref().unwrap().keys();
         let same: Vec<String> =
             released.filter(|key| !key.ends_with("uri")).map(|key| format!("/data/{key}")).collect();
@@ -186,7 +188,12 @@ fn passwords_stay() {
         }
         let sample = folder.join("secret-superuser.json");
         let superuser: Secret = read(&sample);
-        assert_replaces(&sample, &secrets::superuser(&cluster, Some(&superuser)), &["/type", "/data"]);
+        let password = wanted_password(&superuser, ClusterLogin::Superuser);
+        assert_replaces(
+            &sample,
+            &secrets::superuser(&cluster, Some(&superuser), password),
+            &["/type", "/data"],
+        );
     }
 }
 

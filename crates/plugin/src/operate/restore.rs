@@ -17,8 +17,11 @@ use crate::outcome::Outcome;
 use crate::rights::Right;
 use crate::{cli, members, terminal};
 
-/// With these fields, the copy could take the original's clients, addresses or repository, or would not start.
-const LEFT_OUT: [&str; 11] = [
+/// With these fields, the copy could take the original's clients, addresses, passwords or repository, or would not
+/// start.
+const LEFT_OUT: [&str; 13] = [
+    "/appPasswordSecret",
+    "/superuserPasswordSecret",
     "/backup",
     "/services",
     "/tls",
@@ -157,6 +160,7 @@ mod tests {
         let original = members::example(json!({}), &json!({"pinned": {"version": 16, "agentImage": ""}}));
         let spec = json!({
             "backup": {}, "services": {"write": {"name": "pgwrite"}}, "ofANewerOperator": 1,
+            "appPasswordSecret": {"name": "shop"}, "superuserPasswordSecret": {"name": "admin"},
             "bootstrap": {"init": {"database": "shop", "sql": []}, "restore": {"optional": true}, "import": {}},
             "podTemplate": {"metadata": {"labels": {"app": "db"}}},
         });

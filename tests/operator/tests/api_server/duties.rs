@@ -1,5 +1,7 @@
 //! One refused or missing thing holds back only what depends on it. Above all, certificates are still renewed.
 
+mod own_passwords;
+
 use std::time::{Duration, Instant};
 
 use jiff::{SignedDuration, Timestamp};

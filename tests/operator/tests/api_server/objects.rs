@@ -342,6 +342,13 @@ async fn a_secret_with_a_password_that_was_there_first_is_adopted() {
     assert!(entry("uri").starts_with("postgresql://app:chosen@own-pgwrite."), "{}", entry("uri"));
 
     world.create("shop", spec_with_instances(1)).await;
-    world.wait_for_condition("shop", "SpecValid", "False", &["NameTaken", "Secret shop-app"]).await;
+    world
+        .wait_for_condition(
+            "shop",
+            "SpecValid",
+            "False",
+            &["NameTaken", "Secret shop-app", "spec.appPasswordSecret"],
+        )
+        .await;
     assert_eq!(world.api::<Secret>().get("shop-app").await.unwrap(), foreign);
 }

@@ -1,26 +1,39 @@
-//! Finds characters in a password that its user has probably not meant, such as the line break that `echo` adds.
+//! Finds passwords that their users have probably not meant: a hash, or one with the line break that `echo` adds.
 //!
-//! They are reported and not removed, because applications that read the Secret may log in with them already.
+//! They are reported and not corrected, because applications that read the Secret may log in with them already.
 
 use api::conditions::{reasons, types};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
 use kubernetes::conditions::WantedCondition;
-use postgres::catalog::scram::is_changed_by_normalization;
+use postgres::catalog::scram::{Verifier, is_changed_by_normalization};
 
 /// The condition `PasswordSuspicious`, if one of these keys of Secrets has such a password.
 pub fn condition<'a>(places: impl IntoIterator<Item = (&'a Secret, &'a str)>) -> Option<WantedCondition> {
     let describe = |(secret, key): (&Secret, &str)| {
-        let fault = find_fault(&secret.data.as_ref()?.get(key)?.0)?;
-        Some(format!("the key {key} of the Secret {} {fault}", secret.name_any()))
+        let password = &secret.data.as_ref()?.get(key)?.0;
+        let (reason, fault) = if str::from_utf8(password).is_ok_and(|it| is_hash(it.trim())) {
+            (reasons::LOOKS_LIKE_HASH, HASH_FAULT)
+        } else {
+            (reasons::STRAY_CHARACTERS, find_stray_character(password)?)
+        };
+        Some((reason, format!("the key {key} of the Secret {} {fault}", secret.name_any())))
     };
-    let faults: Vec<String> = places.into_iter().filter_map(describe).collect();
-    let message = faults.join("; ");
-    (!faults.is_empty())
-        .then(|| WantedCondition::new(types::PASSWORD_SUSPICIOUS, true, reasons::STRAY_CHARACTERS, message))
+    let (all_reasons, faults): (Vec<_>, Vec<_>) = places.into_iter().filter_map(describe).unzip();
+    Some(WantedCondition::new(types::PASSWORD_SUSPICIOUS, true, *all_reasons.first()?, faults.join("; ")))
 }
 
-fn find_fault(password: &[u8]) -> Option<&'static str> {
+const HASH_FAULT: &str = "is a hash, whose text counts as the password, so the password that it was made from does \
+                          not log in: store the password itself";
+
+/// Whether PostgreSQL would take this text for a hash in `ALTER ROLE … PASSWORD`.
+fn is_hash(text: &str) -> bool {
+    let is_digest =
+        |digits: &str| digits.len() == 32 && digits.bytes().all(|it| b"0123456789abcdef".contains(&it));
+    Verifier::parse(text).is_some() || text.strip_prefix("md5").is_some_and(is_digest)
+}
+
+fn find_stray_character(password: &[u8]) -> Option<&'static str> {
     let Ok(password) = str::from_utf8(password) else {
         return Some("is not UTF-8, so a generated password takes its place: store yours again as UTF-8");
     };

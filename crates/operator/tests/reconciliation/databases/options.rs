@@ -56,7 +56,7 @@ async fn a_role_of_another_namespace_may_not_create_databases() {
 async fn a_role_with_replication_needs_the_clusters_namespace_and_bypasses_the_proxy() {
     let (server, key) = (shop(), "postgresroles/feed");
     let proxied = crate::common::accepted("  proxy: {default: true}");
-    let app = operator::build::secrets::app(&proxied, None, "CA", None);
+    let app = operator::build::secrets::app(&proxied, None, "password", "CA", None);
     server.put("secrets/pg-app", serde_json::to_value(app).unwrap());
     server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["team"]));
     let spec = json!({"cluster": {"name": "pg", "namespace": "shop"}, "replication": true});

@@ -35,6 +35,65 @@ async fn a_line_break_in_a_password_is_reported_and_kept() {
 }
 
 #[tokio::test]
+async fn a_hash_in_place_of_a_password_is_reported_and_kept() {
+    let server = shop();
+    let hash = Verifier::new("hunter2");
+    server.put("secrets/mine", json!({"data": {"password": STANDARD.encode(hash.as_str())}}));
+    server.set(ROLE, "spec", "passwordSecret", json!({"name": "mine"}));
+    server.settle().await;
+    assert_eq!(server.secret("orders-login", "password"), hash.as_str());
+    assert_eq!(server.ready(ROLE).0, "Applied");
+    let message = server.role_message("PasswordSuspicious").unwrap();
+    assert!(message.contains("Secret mine is a hash") && !message.contains(hash.as_str()), "{message}");
+}
+
+#[tokio::test]
+async fn a_misspelt_reference_leaves_the_working_key() {
+    let server = shop();
+    for (pattern, is_reported) in
+        [("Host=$(host)", false), ("Host=$(hostname)", true), ("Host=$(host)", false)]
+    {
+        server.set(ROLE, "spec", "secretTemplate", json!({"keys": {"DB": pattern}}));
+        server.settle().await;
+        assert_eq!(server.secret("orders-login", "DB"), "Host=pg-pgwrite.shop.svc");
+        assert_eq!(server.ready(ROLE).0, "Applied");
+        let message = server.role_message("SecretKeysMissing");
+        assert_eq!(message.map(|it| it.contains("DB stays as it was")), is_reported.then_some(true));
+    }
+}
+
+#[tokio::test]
+async fn a_template_replaces_keys_whose_names_applications_fix() {
+    let server = shop();
+    server.settle().await;
+    let before = server.get("secrets/orders-login").unwrap()["data"].clone();
+    let keys =
+        json!({"type": "unmanaged", "DATABASE_URL": "asyncpg://$(user)@$(host)", "PGSSLMODE": "verify-full"});
+    server.set(ROLE, "spec", "secretTemplate", json!({"keys": keys}));
+    server.settle().await;
+    assert_eq!(server.ready(ROLE).0, "Applied");
+    assert_eq!(
+        ["type", "DATABASE_URL", "PGSSLMODE"].map(|key| server.secret("orders-login", key)),
+        ["unmanaged", "asyncpg://orders@pg-pgwrite.shop.svc", "verify-full"]
+    );
+    server.set(ROLE, "spec", "secretTemplate", Value::Null);
+    server.settle().await;
+    assert_eq!(server.get("secrets/orders-login").unwrap()["data"], before);
+}
+
+#[tokio::test]
+async fn a_chosen_password_fits_into_json() {
+    let server = shop();
+    let password = r#"a"b\c"#;
+    server.put("secrets/mine", json!({"data": {"password": STANDARD.encode(password)}}));
+    server.set(ROLE, "spec", "passwordSecret", json!({"name": "mine"}));
+    server.set(ROLE, "spec", "secretTemplate", json!({"keys": {"conf": r#"{"p": "$(password:json)"}"#}}));
+    server.settle().await;
+    let conf: Value = serde_json::from_str(&server.secret("orders-login", "conf")).unwrap();
+    assert_eq!(conf, json!({"p": password}));
+}
+
+#[tokio::test]
 async fn a_password_in_utf16_is_not_replaced() {
     let server = shop();
     server.settle().await;

@@ -83,9 +83,9 @@ fn a_reporting_pool_has_a_service_a_certificate_name_and_keys_in_the_secrets() {
         json!(service)["spec"]["selector"],
         json!({"matriarch.dev/cluster": "pg", "matriarch.dev/pool": "rep"})
     );
-    assert_eq!(text(&objects.app, "pool-rep-host").unwrap(), "pg--rep.shop.svc");
-    assert_eq!(text(&objects.app, "pool-shadow-host"), None);
-    let address = ClusterAddress::from_app_secret(&objects.app, &it.cluster.spec).unwrap();
+    assert_eq!(text(objects.app.as_ref().unwrap(), "pool-rep-host").unwrap(), "pg--rep.shop.svc");
+    assert_eq!(text(objects.app.as_ref().unwrap(), "pool-shadow-host"), None);
+    let address = ClusterAddress::from_app_secret(objects.app.as_ref().unwrap(), &it.cluster.spec).unwrap();
     let of_role = Login { user: "bi", password: "pw", database: "app" }.entries(&address);
     assert_eq!(of_role["pool-rep-uri"].0, b"postgresql://bi:pw@pg--rep.shop.svc:5432/app?sslmode=require");
 }
