@@ -84,7 +84,7 @@ fn add_partner(expected: &mut Expected) {
     expected.sites.push(west);
 }
 
-/// Copies the passwords as the manual says, and applies the standby site. The judges wait for it.
+/// Copies the passwords into Secrets that the operator adopts, and applies the standby site. The judges wait for it.
 async fn create_partner(life: &Life<'_>, partner: usize) -> Result<()> {
     for name in [names::app_secret(CLUSTER), names::superuser_secret(CLUSTER)] {
         let password = read_secret(life.world, &life.cluster().namespace, &name, "password").await?;

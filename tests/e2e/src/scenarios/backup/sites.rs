@@ -30,7 +30,8 @@ fn manifest_for_rig(manual: &mut ManualWalkthrough, home: &str, instances: usize
         s3["prefix"] = repository["s3"]["bucket"].take();
         repository["s3"] = s3;
     }
-    Ok(json!({"spec": {"instances": instances, "site": spec["site"], "backup": spec["backup"]}}))
+    Ok(json!({"spec": {"instances": instances, "site": spec["site"], "backup": spec["backup"],
+        "appPasswordSecret": spec["appPasswordSecret"], "superuserPasswordSecret": spec["superuserPasswordSecret"]}}))
 }
 
 /// Follows the page up to its first switchover. `more` is merged into the spec of west.
@@ -53,9 +54,9 @@ async fn set_up(
     east.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
     sql(world, &east, "CREATE TABLE notes AS SELECT 'before' AS note").await?;
 
-    east.patch(world, &manifest).await?;
     manual.run(&home, "umask").await?;
     manual.run(&away, "create secret").await?;
+    east.patch(world, &manifest).await?;
     merge(&mut manifest["spec"], &json!({"site": {"name": "west", "partner": "east"}}));
     ensure!(east.patch(world, &manifest).await.is_err(), "east accepts the manifest of west");
     merge(&mut manifest["spec"], more);
@@ -89,7 +90,7 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     let password = async |site: &Cluster| {
         world.api::<Secret>(&site.namespace).get("pg-app").await.map(|it| it.data?.remove("password"))
     };
-    ensure!(password(east).await? == password(west).await?, "the copied password was replaced");
+    ensure!(password(east).await? == password(west).await?, "the sites have different passwords");
 
     west.patch(world, &json!({"spec": {"site": null}})).await?;
     expect_condition(world, west, types::SPEC_VALID, "False", "can only be removed").await?;

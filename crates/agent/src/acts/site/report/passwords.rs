@@ -64,8 +64,9 @@ impl PasswordComparison {
         let secrets = list_differing_secrets(context, session).await?;
         if !secrets.is_empty() {
             parts.push(format!(
-                "a takeover by {site} would lock clients out, because it has other passwords in {}: copy the \
-                 active site's passwords into these Secrets",
+                "a takeover by {site} would lock clients out, because it has other passwords in {}: store the \
+                 active site's passwords in a Secret at {site}, and name that in spec.appPasswordSecret and \
+                 spec.superuserPasswordSecret",
                 secrets.join(" and ")
             ));
         }
