@@ -123,7 +123,7 @@ fn sql_cases() -> Vec<Case> {
             code: "OperationFails",
             message: "correct spec.bootstrap.init.sql[1].text: line 2: type \"geometry\" does not exist",
             correction: inline("INSERT INTO first VALUES ('inline')"),
-            check: ("SELECT string_agg(x, ', ' ORDER BY x) FROM first", "from a file, inline"),
+            check: ("SELECT string_agg(x, ', ' ORDER BY x) FROM public.first", "from a file, inline"),
         },
         Case {
             name: "SQL for a new cluster that is missing",

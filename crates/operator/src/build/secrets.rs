@@ -1,10 +1,9 @@
 //! Builds the Secrets with the passwords of the superuser and the application.
 //!
 //! The operator generates a password only if the Secret has none and the spec names no Secret of the user's.
-//! It changes an existing password only to the one that the user has chosen. Each
-//! write is conditional on the resourceVersion that was read, so a user's concurrent change is never
-//! overwritten. Addresses and URIs in the Secret are kept up to date. These Secrets outlive a cluster with
-//! `deletionPolicy: Retain` (K15).
+//! It changes an existing password only to the one that the user has chosen. Each write is conditional on the
+//! resourceVersion that was read, so a user's concurrent change is never overwritten. Addresses and URIs in the
+//! Secret are kept up to date. These Secrets outlive a cluster with `deletionPolicy: Retain` (K15).
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
