@@ -16,7 +16,10 @@ const SHOWN_TO_BE_WIDER: &[&str] = &[
     "self >= 15",
     // A released rule, relaxed to accept 0 instances. It also counts spares, which no release had.
     "self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0)",
+    // Without `text`, which no release had, this is the released `has(self.configMap) != has(self.secret)`.
+    "(has(self.configMap) ? 1 : 0) + (has(self.secret) ? 1 : 0) + (has(self.text) ? 1 : 0) == 1",
     // These rules concern only fields that no released version had.
+    "!has(self.credentialsKeys) || !has(self.identity)",
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.site) || !has(oldSelf.spec.site) || self.spec.site.name == oldSelf.spec.site.name)",
     "!has(self.__import__) || !has(self.restore) || (has(self.restore.optional) && self.restore.optional)",
     "!has(self.__import__) || self.init.database != 'postgres'",
