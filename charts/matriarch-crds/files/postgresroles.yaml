@@ -184,7 +184,10 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
-                    description: More keys of the Secret. `$(key)` inserts a generated key such as `uri`, and `$(key:uri)` percent-encodes it.
+                    description: |-
+                      More keys of the Secret, or other values for generated ones such as `DATABASE_URL`. `$(key)` inserts a
+                      generated key such as `uri`. `$(key:uri)` percent-encodes it, `$(key:json)` escapes it for a string of JSON,
+                      and `$($)` is a dollar sign.
                     maxProperties: 64
                     type: object
                   labels:

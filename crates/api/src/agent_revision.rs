@@ -170,6 +170,8 @@ capabilities! {
     LargeDatabases: 5, Awaited, "pace the checkpoints of backups and clones, catch up from the WAL archive, and keep no spare WAL files as a standby", [];
     EditedRights: 5, Awaited, "move objects to a new `owner`, revoke rights beside an error, and apply `adminOf`, `parameters.role` and the groups of a team", [];
     DisposableTables: 5, Reported, "carry sessions that have used the unlogged tables that you name", ["proxy.disposableTables"];
+    InlineSql: 5, Unaffected, "run SQL from the manifest in a new database", ["bootstrap.init.sql.text"];
+    CredentialsKeys: 5, Reported, "read the credentials for S3 from keys that you name", ["backup.repositories.s3.credentialsKeys"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -63,6 +63,25 @@ spec:
           spec:
             description: 'The desired state of one PostgreSQL cluster: a primary, its standbys, and how they fail over.'
             properties:
+              appPasswordSecret:
+                description: |-
+                  A Secret of yours with the password of the role `bootstrap.init.owner`. The operator copies the password
+                  into `<cluster>-app`, and never writes to your Secret. When left out, the password stays, or is generated.
+                properties:
+                  key:
+                    default: password
+                    description: The key under which the Secret stores the password.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  name:
+                    description: Name of the Secret.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               appSecretTemplate:
                 description: More keys, annotations and labels of the Secret `<cluster>-app`.
                 properties:
@@ -77,7 +96,10 @@ spec:
                     additionalProperties:
                       maxLength: 8192
                       type: string
-                    description: More keys of the Secret. `$(key)` inserts a generated key such as `uri`, and `$(key:uri)` percent-encodes it.
+                    description: |-
+                      More keys of the Secret, or other values for generated ones such as `DATABASE_URL`. `$(key)` inserts a
+                      generated key such as `uri`. `$(key:uri)` percent-encodes it, `$(key:json)` escapes it for a string of JSON,
+                      and `$($)` is a dollar sign.
                     maxProperties: 64
                     type: object
                   labels:
@@ -144,9 +166,9 @@ spec:
                             credentialsSecret:
                               default: ''
                               description: |-
-                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
-                                needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
-                                Required unless `identity` is set.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, or those of
+                                `credentialsKeys`. Azure needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service
+                                account's `key.json`. Required unless `identity` is set.
                               maxLength: 253
                               type: string
                             endpoint:
@@ -215,9 +237,9 @@ spec:
                             credentialsSecret:
                               default: ''
                               description: |-
-                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
-                                needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
-                                Required unless `identity` is set.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, or those of
+                                `credentialsKeys`. Azure needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service
+                                account's `key.json`. Required unless `identity` is set.
                               maxLength: 253
                               type: string
                             endpoint:
@@ -301,12 +323,30 @@ spec:
                               maxLength: 253
                               minLength: 1
                               type: string
+                            credentialsKeys:
+                              description: The keys of `credentialsSecret` that hold the credentials, if they have other names than AWS gives them.
+                              properties:
+                                id:
+                                  default: AWS_ACCESS_KEY_ID
+                                  description: The key that holds the access key ID.
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[A-Za-z0-9._-]+$
+                                  type: string
+                                secret:
+                                  default: AWS_SECRET_ACCESS_KEY
+                                  description: The key that holds the secret access key.
+                                  maxLength: 253
+                                  minLength: 1
+                                  pattern: ^[A-Za-z0-9._-]+$
+                                  type: string
+                              type: object
                             credentialsSecret:
                               default: ''
                               description: |-
-                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`. Azure
-                                needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service account's `key.json`.
-                                Required unless `identity` is set.
+                                Secret with the credentials. S3 needs the keys `AWS_ACCESS_KEY_ID` and `AWS_SECRET_ACCESS_KEY`, or those of
+                                `credentialsKeys`. Azure needs `AZURE_STORAGE_KEY` or `AZURE_STORAGE_SAS_TOKEN`. GCS needs a service
+                                account's `key.json`. Required unless `identity` is set.
                               maxLength: 253
                               type: string
                             endpoint:
@@ -367,6 +407,8 @@ spec:
                           x-kubernetes-validations:
                           - message: 'backup.repositories.s3: write either credentialsSecret, or identity: webIdentity or podIdentity'
                             rule: (self.credentialsSecret != '') != has(self.identity)
+                          - message: 'backup.repositories.s3.credentialsKeys: names keys of credentialsSecret, which an identity does not use; remove it'
+                            rule: '!has(self.credentialsKeys) || !has(self.identity)'
                           - message: 'backup.repositories.s3: identity: webIdentity and stsEndpoint need each other; write for example stsEndpoint: sts.eu-central-1.amazonaws.com'
                             rule: has(self.stsEndpoint) == (has(self.identity) && self.identity == 'webIdentity')
                         volume:
@@ -715,7 +757,7 @@ spec:
                           SQL files that run once, in this order, as superuser in the application's database, before clients can
                           connect. If a statement fails, the cluster is not created until the file is corrected.
                         items:
-                          description: A file with SQL, in the cluster's namespace.
+                          description: SQL, either in a ConfigMap or Secret of the cluster's namespace, or in this manifest.
                           properties:
                             configMap:
                               description: Reads the file from a ConfigMap.
@@ -751,10 +793,15 @@ spec:
                               - key
                               - name
                               type: object
+                            text:
+                              description: The SQL itself. Whoever can read the PostgresCluster sees it, so put passwords into a `secret`.
+                              maxLength: 8192
+                              minLength: 1
+                              type: string
                           type: object
                           x-kubernetes-validations:
-                          - message: 'bootstrap.init.sql: each file needs either configMap or secret; write for example configMap: {name: pg-init, key: schema.sql}'
-                            rule: has(self.configMap) != has(self.secret)
+                          - message: 'bootstrap.init.sql: each file needs one of configMap, secret and text; write for example configMap: {name: pg-init, key: schema.sql}'
+                            rule: '(has(self.configMap) ? 1 : 0) + (has(self.secret) ? 1 : 0) + (has(self.text) ? 1 : 0) == 1'
                         maxItems: 32
                         type: array
                       walSegmentSize:
@@ -3848,6 +3895,25 @@ spec:
                 x-kubernetes-validations:
                 - message: 'storage.autoGrow.limit: is the size that volumes may grow to; write at least storage.size'
                   rule: '!has(self.autoGrow) || !isQuantity(self.size) || !isQuantity(self.autoGrow.limit) || !quantity(self.autoGrow.limit).isLessThan(quantity(self.size))'
+              superuserPasswordSecret:
+                description: |-
+                  A Secret of yours with the password of the superuser `postgres`. The operator copies the password into
+                  `<cluster>-superuser`, and never writes to your Secret. When left out, the password stays, or is generated.
+                properties:
+                  key:
+                    default: password
+                    description: The key under which the Secret stores the password.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                  name:
+                    description: Name of the Secret.
+                    maxLength: 253
+                    minLength: 1
+                    type: string
+                required:
+                - name
+                type: object
               tls:
                 description: |-
                   The certificate that PostgreSQL presents to clients. By default, it is issued by the cluster's own
