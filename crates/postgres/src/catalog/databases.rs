@@ -9,27 +9,18 @@
 //! malicious objects that a database's owner may have put there. Tested by `tests/servers/databases.rs`.
 
 mod apply_database;
-mod attributes;
 mod connect;
 mod contents;
 mod database_options;
-mod default_privileges;
 mod differences;
 mod error;
 mod extension_catalog;
 mod extensions;
-mod grant_statements;
-mod granted_schemas;
 mod grants;
-mod lost_grants;
-mod memberships;
-mod owned_objects;
 mod owner;
 mod parameters;
 mod registry;
-mod revocations;
 mod role;
-mod role_withdrawal;
 mod search_path;
 mod tenant;
 
@@ -44,7 +35,6 @@ use registry::{Registry, RegistryEntry};
 
 pub use self::parameters::Parameters;
 pub use apply_database::{AppliedDatabase, DatabaseOutcome, apply_database, withdraw_from_database};
-pub use attributes::Attribute;
 pub use connect::Connect;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
@@ -54,8 +44,9 @@ pub use differences::{
 pub use error::DatabasesError;
 pub use grants::{ALL_ROLES, Access, Grant};
 pub use owner::OwnerObstacle;
+pub use role::attributes::Attribute;
+pub use role::withdrawal::withdraw_from_role;
 pub use role::{PasswordSpec, RoleOptions, RolePassword, RoleSpec, ensure_role, read_role_passwords};
-pub use role_withdrawal::withdraw_from_role;
 pub use search_path::list_in_extensions;
 pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
 

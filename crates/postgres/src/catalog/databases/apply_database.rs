@@ -3,8 +3,8 @@
 //! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/series.rs`.
 
 use super::differences::{Difference, read_database_differences};
+use super::grants::revocations::{has_rights_to_withdraw, withdraw_grants};
 use super::owner::change_owner;
-use super::revocations::{has_rights_to_withdraw, withdraw_grants};
 use super::{
     DatabaseContents, DatabaseSpec, DatabasesError, UnexpectedRole, ensure_contents, ensure_database,
     ensure_database_options, list_in_extensions,

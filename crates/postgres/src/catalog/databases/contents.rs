@@ -5,8 +5,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::extensions::ensure_extensions;
+use super::grants::lost_grants::check_grants;
 use super::grants::{Grant, update_grants};
-use super::lost_grants::check_grants;
 use super::{Connect, DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};

@@ -6,9 +6,9 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::attributes::{Attribute, read_attributes};
 use super::registry::Registry;
-use super::role_withdrawal::withdraws_rights;
+use super::role::attributes::{Attribute, read_attributes};
+use super::role::withdrawal::withdraws_rights;
 use super::{Access, DatabaseContents, DatabaseSpec, DatabasesError, ObjectKind, RoleSpec};
 use crate::server::session::Session;
 

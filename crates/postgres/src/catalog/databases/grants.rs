@@ -1,22 +1,27 @@
-//! Grants rights on the tables of a database, after [`super::revocations`] has taken others away. `GRANT` and `REVOKE` run no user code.
+//! Grants rights on the tables of a database, after [`revocations`] has taken others away. `GRANT` and `REVOKE` run no user code.
 //!
 //! For a database of another namespace than the cluster's, rights are granted in the name of that namespace's
 //! roles, so that they reach no table of anybody else.
 //!
 //! Tested by `tests/servers/databases.rs` and `tests/servers/databases/tenants.rs`.
 
+pub(super) mod granted_schemas;
+pub(super) mod lost_grants;
+pub(super) mod revocations;
+mod statements;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::contents::{DatabaseContents, PUBLIC, database_owner, owners_schemas};
-use super::grant_statements::{grant_statements, run};
-use super::granted_schemas::GrantedSchemas;
 use super::registry::{Registry, RegistryEntry};
-use super::revocations::revoke_beyond;
 use super::{
     DatabasesError, ObjectKind, RoleField, RoleReference, UnexpectedRole, Verdict, connect, home_of,
 };
 use crate::catalog::roles::role_exists;
 use crate::server::session::Session;
+use granted_schemas::GrantedSchemas;
+use revocations::revoke_beyond;
+use statements::{grant_statements, run};
 
 /// In `GRANT`, this name means all roles, even if it is quoted. No real role can have it.
 pub const ALL_ROLES: &str = "public";

@@ -3,19 +3,22 @@
 //!
 //! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/series.rs`.
 
+mod default_privileges;
+mod owned_objects;
+
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::default_privileges::move_default_privileges;
+use super::grants::revocations::revoke_from_owners;
 use super::grants::{check_grantees, update_grants};
-use super::owned_objects::{OwnedObjects, most_objects};
 use super::registry::Registry;
-use super::revocations::revoke_from_owners;
 use super::{
     DatabaseContents, DatabaseSpec, DatabasesError, ExistingRole, Home, ObjectKind, home_of, in_transaction,
 };
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
+use default_privileges::move_default_privileges;
+use owned_objects::{OwnedObjects, most_objects};
 
 const WHAT: &str = "change the owner of a database";
 

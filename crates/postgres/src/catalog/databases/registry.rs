@@ -12,7 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::granted_schemas::SchemaOids;
+use super::grants::granted_schemas::SchemaOids;
 use super::{Access, Attribute, Claim, DatabasesError, ObjectKind, Parameters};
 use crate::catalog::first_system::with_first_system;
 use crate::server::quoting::{quote_identifier, quote_literal};

@@ -2,19 +2,23 @@
 //!
 //! Tested by `tests/servers/databases.rs`.
 
+pub(super) mod attributes;
+mod memberships;
+pub(super) mod withdrawal;
+
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::attributes::{Attribute, note_denied, update_attributes};
-use super::memberships::{has_membership_options, remove_former_team, update_memberships};
 use super::parameters::{Parameters, update_parameters};
 use super::registry::{Registry, RegistryEntry};
-use super::role_withdrawal::withdraw_from_role;
 use super::{Claim, DatabasesError, ExistingRole, ObjectKind, in_transaction};
 use crate::catalog::roles::{check_reserved_roles, ensure_monitor_role};
 use crate::catalog::scram::Verifier;
 use crate::replication::logical_slots::lost::ensure_slots_role;
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{Session, column};
+use attributes::{Attribute, note_denied, update_attributes};
+use memberships::{has_membership_options, remove_former_team, update_memberships};
+use withdrawal::withdraw_from_role;
 
 /// The attributes that reach beyond a role's own objects. Such a role gets no members, and no team takes it over.
 pub(super) const WIDE_RIGHTS: [&str; 3] = ["replication", "createrole", "bypassrls"];

@@ -1,6 +1,6 @@
 //! Moves what `ALTER DEFAULT PRIVILEGES` has set for one role's future objects to another role.
 
-use super::DatabasesError;
+use crate::catalog::databases::DatabasesError;
 use crate::server::session::Session;
 
 /// An entry for one schema adds to PostgreSQL's defaults. An entry for all schemas replaces them, so it can also lack

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Access, DatabasesError};
+use crate::catalog::databases::{Access, DatabasesError};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError, column};
 

@@ -6,13 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::grants::applied_schemas;
-use super::registry::RegistryEntry;
+use super::applied_schemas;
+use crate::catalog::databases::registry::RegistryEntry;
 use crate::server::session::{Session, SqlError, column};
 
 /// For each role in `grants`, the OID that each of its schemas had when it was granted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct SchemaOids {
+pub(in crate::catalog::databases) struct SchemaOids {
     /// `pg_upgrade` gives schemas new OIDs, so these hold only for this major version.
     major: i32,
     of_roles: BTreeMap<String, BTreeMap<String, u32>>,

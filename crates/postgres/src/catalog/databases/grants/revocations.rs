@@ -4,21 +4,19 @@
 
 use std::collections::BTreeSet;
 
-use super::contents::{DatabaseContents, PUBLIC};
-use super::grant_statements::{Revocation, find_moved_relations, revoke_statements, run};
 use super::granted_schemas::GrantedSchemas;
-use super::grants::{
-    ALL_ROLES, Rights, applied_rights, can_have_rights, record, team_roles, unexpected_roles,
-};
-use super::registry::{HeldEntry, Registry, RegistryEntry};
-use super::{
+use super::statements::{Revocation, find_moved_relations, revoke_statements, run};
+use super::{ALL_ROLES, Rights, applied_rights, can_have_rights, record, team_roles, unexpected_roles};
+use crate::catalog::databases::contents::{DatabaseContents, PUBLIC};
+use crate::catalog::databases::registry::{HeldEntry, Registry, RegistryEntry};
+use crate::catalog::databases::{
     Connect, DatabaseSpec, DatabasesError, ExistingDatabase, ObjectKind, Verdict, connect, in_transaction,
 };
 use crate::catalog::roles::role_exists;
 use crate::server::session::Session;
 
 /// Whether [`withdraw_grants`] may have something to do. This works from a session in any database.
-pub(super) async fn has_rights_to_withdraw(
+pub(in crate::catalog::databases) async fn has_rights_to_withdraw(
     session: &Session,
     database: &DatabaseSpec,
     contents: &DatabaseContents,
@@ -29,7 +27,7 @@ pub(super) async fn has_rights_to_withdraw(
 
 /// Revokes what an edit takes away, and the rights that a role of another namespace got in place of the namespace's
 /// own role of that name. It gives nothing, so that it can follow any error of the resource.
-pub(super) async fn withdraw_grants(
+pub(in crate::catalog::databases) async fn withdraw_grants(
     session: &Session,
     database: &DatabaseSpec,
     contents: &DatabaseContents,
@@ -67,7 +65,7 @@ pub(super) async fn withdraw_grants(
 }
 
 /// Revokes what `grants` have given to `owners`, in the transaction that changes the database's owner.
-pub(super) async fn revoke_from_owners(
+pub(in crate::catalog::databases) async fn revoke_from_owners(
     session: &Session,
     uid: &str,
     database: &str,

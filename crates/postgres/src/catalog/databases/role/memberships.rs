@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 
-use super::registry::{Registry, RegistryEntry};
-use super::{DatabasesError, ExistingRole, Home, ObjectKind, RoleSpec, Tenant, home_of};
+use crate::catalog::databases::registry::{Registry, RegistryEntry};
+use crate::catalog::databases::{DatabasesError, ExistingRole, Home, ObjectKind, RoleSpec, Tenant, home_of};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
 
@@ -114,8 +114,8 @@ pub(super) async fn remove_former_team(
         if let Some(name) = session.value::<Option<String>>(WHAT, NAME, &[&member.oid]).await? {
             revoke(session, "", &group.name, &name).await?;
         }
-        let names: Vec<_> = member.group_oids.extract_if(.., |_, oid| Some(*oid) == group.oid).collect();
-        member.member_of.retain(|name| !names.iter().any(|(left, _)| left == name));
+        member.group_oids.retain(|_, oid| Some(*oid) != group.oid);
+        member.member_of.retain(|name| member.group_oids.contains_key(name));
         registry.claim(session, &uid, member).await?;
     }
     Ok(())

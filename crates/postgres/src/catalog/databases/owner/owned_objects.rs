@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::DatabasesError;
+use crate::catalog::databases::DatabasesError;
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError, column};
 

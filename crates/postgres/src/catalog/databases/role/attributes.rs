@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
-use super::registry::RegistryEntry;
-use super::{DatabasesError, RoleOptions, RoleSpec};
+use crate::catalog::databases::registry::RegistryEntry;
+use crate::catalog::databases::{DatabasesError, RoleOptions, RoleSpec};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
 
@@ -25,7 +25,7 @@ impl Attribute {
         [Self::Createdb, Self::Replication, Self::Createrole, Self::Bypassrls, Self::Noinherit];
 
     /// The keywords of `ALTER ROLE` that switch it on and off.
-    pub(super) const fn keywords(self) -> (&'static str, &'static str) {
+    pub(in crate::catalog::databases) const fn keywords(self) -> (&'static str, &'static str) {
         match self {
             Self::Createdb => ("CREATEDB", "NOCREATEDB"),
             Self::Replication => ("REPLICATION", "NOREPLICATION"),
@@ -57,7 +57,10 @@ impl Attribute {
 }
 
 /// The attributes that the role has in PostgreSQL, whoever has given them.
-pub(super) async fn read_attributes(session: &Session, role: &str) -> Result<BTreeSet<Attribute>, SqlError> {
+pub(in crate::catalog::databases) async fn read_attributes(
+    session: &Session,
+    role: &str,
+) -> Result<BTreeSet<Attribute>, SqlError> {
     const QUERY: &str =
         "SELECT (SELECT ARRAY[rolcreatedb, rolreplication, rolcreaterole, rolbypassrls, NOT rolinherit]
                                    FROM pg_roles WHERE rolname = $1::text::name)";

@@ -6,10 +6,12 @@ use std::collections::BTreeSet;
 
 use super::attributes::{Attribute, note_denied};
 use super::memberships::{held_groups, may_join};
-use super::parameters::ROLE;
-use super::registry::{Registry, RegistryEntry};
-use super::role::update_rights;
-use super::{DatabasesError, ExistingRole, ObjectKind, RoleOptions, RoleSpec, in_transaction};
+use super::update_rights;
+use crate::catalog::databases::parameters::ROLE;
+use crate::catalog::databases::registry::{Registry, RegistryEntry};
+use crate::catalog::databases::{
+    DatabasesError, ExistingRole, ObjectKind, RoleOptions, RoleSpec, in_transaction,
+};
 use crate::server::session::Session;
 
 /// Gives nothing, and does not take a role over.
@@ -43,7 +45,7 @@ pub async fn withdraw_from_role(session: &Session, role: &RoleSpec) -> Result<()
 }
 
 /// Whether `role` gives less in some respect than was applied.
-pub(super) fn withdraws_rights(role: &RoleSpec, entry: &RegistryEntry) -> bool {
+pub(in crate::catalog::databases) fn withdraws_rights(role: &RoleSpec, entry: &RegistryEntry) -> bool {
     let applied = as_applied(role, entry);
     let mut kept = applied.clone();
     narrow(&mut kept, role);

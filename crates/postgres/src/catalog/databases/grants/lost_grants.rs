@@ -3,10 +3,10 @@
 //!
 //! Tested by `tests/servers/databases/options.rs`.
 
-use super::DatabasesError;
-use super::contents::DatabaseContents;
-use super::grants::{Access, team_roles};
-use super::registry::Registry;
+use super::{Access, team_roles};
+use crate::catalog::databases::DatabasesError;
+use crate::catalog::databases::contents::DatabaseContents;
+use crate::catalog::databases::registry::Registry;
 use crate::server::session::{Session, column};
 
 /// Returns the first thing that the role `$1` cannot use in the schema `$4`. `$2` is true for write access. `$3` lists the roles of
@@ -47,7 +47,7 @@ SELECT place, lost FROM (
 ) AS found ORDER BY place, lost LIMIT 1";
 
 /// Call this once all grants of `contents` count as applied.
-pub(super) async fn check_grants(
+pub(in crate::catalog::databases) async fn check_grants(
     session: &Session,
     database: &str,
     contents: &DatabaseContents,
