@@ -11,6 +11,8 @@ use super::*;
 pub(super) async fn trusting(lab: &Arc<PgLab>) -> PgMember {
     let mut one = PgMember::new(lab, 1);
     one.settings.hba.user_lines = vec![HbaLine::new("host all all 127.0.0.1/32 trust").unwrap()];
+    // Compressing the pages of new databases would take a fifth of the time of a series of edits.
+    one.settings.user = user_parameters(&[("shared_buffers", "32MB"), ("wal_compression", "off")], &[]);
     one.initialize().await;
     one.set_names(Names::Alone).await;
     one
@@ -71,11 +73,15 @@ impl DatabaseResource {
     }
 
     pub(super) async fn apply(&mut self, member: &PgMember) -> DatabaseOutcome {
+        self.apply_from(member, &member.session().await).await
+    }
+
+    pub(super) async fn apply_from(&mut self, member: &PgMember, session: &Session) -> DatabaseOutcome {
         self.contents.generation = self.spec.claim.generation;
         self.spec.options.is_private =
             self.contents.connect == Some(postgres::catalog::databases::Connect::Granted);
         let enter = || Session::open_database(&member.layout, &self.spec.name, TIMEOUT);
-        apply_database(&member.session().await, enter, &self.spec, &self.contents).await
+        apply_database(session, enter, &self.spec, &self.contents).await
     }
 }
 

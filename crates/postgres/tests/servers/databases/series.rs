@@ -19,13 +19,13 @@ use super::*;
 const MOST_SHRINKS: usize = 500;
 
 /// Panics with the smallest failing series that it finds. Returns the refusals of the series.
-async fn check_seed(one: &PgMember, seed: u64) -> Vec<model::Refusal> {
+async fn check_seed(one: &PgMember, session: &Session, seed: u64) -> Vec<model::Refusal> {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     let mut runner =
         TestRunner::new_with_rng(Config::default(), TestRng::from_seed(RngAlgorithm::ChaCha, &bytes));
     let mut tree = steps::series().new_tree(&mut runner).unwrap();
-    let mut failure = match run::check(one, &tree.current()).await {
+    let mut failure = match run::check(one, session, &tree.current()).await {
         Ok(refusals) => return refusals,
         Err(why) => (tree.current(), why),
     };
@@ -34,7 +34,7 @@ async fn check_seed(one: &PgMember, seed: u64) -> Vec<model::Refusal> {
         if !(if has_failed { tree.simplify() } else { tree.complicate() }) {
             break;
         }
-        let outcome = run::check(one, &tree.current()).await;
+        let outcome = run::check(one, session, &tree.current()).await;
         has_failed = outcome.is_err();
         if let Err(why) = outcome {
             failure = (tree.current(), why);
@@ -45,17 +45,22 @@ async fn check_seed(one: &PgMember, seed: u64) -> Vec<model::Refusal> {
 
 each_major!(rights_depend_only_on_the_last_manifests, async |lab| {
     let one = trusting(&lab).await;
+    let session = one.session().await;
     let begun = Instant::now();
+    let mut count = 0;
     for seed in (0..2000).take_while(|_| begun.elapsed() < Duration::from_secs(30)) {
-        check_seed(&one, seed).await;
+        check_seed(&one, &session, seed).await;
+        count += 1;
     }
+    println!("{count} series have passed");
 });
 
 each_major!(long_rights_depend_only_on_the_last_manifests_in_2000_series, async |lab| {
     let one = trusting(&lab).await;
+    let session = one.session().await;
     let mut counts = std::collections::BTreeMap::<_, usize>::new();
     for seed in 0..2000 {
-        for refusal in BTreeSet::from_iter(check_seed(&one, seed).await) {
+        for refusal in BTreeSet::from_iter(check_seed(&one, &session, seed).await) {
             *counts.entry(refusal).or_default() += 1;
         }
     }

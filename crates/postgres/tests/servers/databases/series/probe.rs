@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use tokio_postgres::error::SqlState;
+use tokio_postgres::types::Type;
 
 use super::model::Objects;
 use super::run::SqlNames;
@@ -11,6 +11,23 @@ use crate::common::{PgMember, connect};
 
 /// The table that the owner creates in each schema after the last edit.
 pub(super) const LATER: &str = "later";
+
+const SET_STATEMENTS: &str = "SELECT set_config('probe.statements', $1::text, false)";
+/// Takes each statement back, and fails on any error but a missing privilege. It saves hundreds of round trips.
+const TRY_STATEMENTS: &str = "DO $$
+    DECLARE statement text; allowed text[] := '{}';
+    BEGIN
+        FOREACH statement IN ARRAY current_setting('probe.statements')::text[] LOOP
+            BEGIN
+                EXECUTE statement;
+                RAISE SQLSTATE 'UNDO1';
+            EXCEPTION WHEN insufficient_privilege THEN NULL;
+                      WHEN SQLSTATE 'UNDO1' THEN allowed := allowed || statement;
+            END;
+        END LOOP;
+        PERFORM set_config('probe.statements', allowed::text, false);
+    END $$";
+const ALLOWED: &str = "SELECT unnest(current_setting('probe.statements')::text[])";
 
 /// Everything that succeeds, as `role: statement`, with the same words for both sets of roles.
 pub(super) async fn abilities(one: &PgMember, names: SqlNames, objects: &Objects) -> BTreeSet<String> {
@@ -26,21 +43,12 @@ pub(super) async fn abilities(one: &PgMember, names: SqlNames, objects: &Objects
         };
         // `CREATE DATABASE` cannot be rolled back, and would take longer than the rest of the series.
         let attributes = "SELECT concat_ws(' ', current_user, rolcreatedb, rolbypassrls) FROM pg_roles WHERE rolname = session_user";
-        let attributes: String = client.query_one(attributes, &[]).await.unwrap().get(0);
+        let attributes: String = client.query_typed_one(attributes, &[]).await.unwrap().get(0);
         abilities.insert(format!("{role:?}: is {}", names.neutral(&attributes)));
-        for statement in &statements {
-            match client.batch_execute(&format!("BEGIN; {statement}; ROLLBACK")).await {
-                Ok(()) => drop(abilities.insert(format!("{role:?}: {}", names.neutral(statement)))),
-                Err(error) => {
-                    assert_eq!(
-                        error.code(),
-                        Some(&SqlState::INSUFFICIENT_PRIVILEGE),
-                        "{statement}: {error:?}"
-                    );
-                    client.batch_execute("ROLLBACK").await.unwrap();
-                }
-            }
-        }
+        client.query_typed(SET_STATEMENTS, &[(&statements, Type::TEXT_ARRAY)]).await.unwrap();
+        client.batch_execute(TRY_STATEMENTS).await.unwrap();
+        let allowed = client.query_typed(ALLOWED, &[]).await.unwrap();
+        abilities.extend(allowed.iter().map(|row| format!("{role:?}: {}", names.neutral(row.get(0)))));
     }
     abilities
 }

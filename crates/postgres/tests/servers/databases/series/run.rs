@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use postgres::Session;
 use postgres::catalog::databases::{Access, Attribute, DatabasesError, Grant, RoleSpec, ensure_role};
+use tokio::sync::OnceCell;
 
 use super::super::resources::{DatabaseResource, make_role, new_role};
 use super::model::{Model, Refusal};
@@ -46,9 +47,12 @@ impl SqlNames {
 }
 
 /// Returns the refusals that the series has met, or how it differs from the prediction or from a new cluster.
-pub(super) async fn check(one: &PgMember, series: &Series) -> Result<Vec<Refusal>, String> {
-    let outcome = Box::pin(compare(one, series)).await;
-    let session = one.session().await;
+pub(super) async fn check(
+    one: &PgMember,
+    session: &Session,
+    series: &Series,
+) -> Result<Vec<Refusal>, String> {
+    let outcome = Box::pin(compare(one, session, series)).await;
     for names in [EDITED, FRESH] {
         session.sql(&format!("DROP DATABASE IF EXISTS {} WITH (FORCE)", names.database())).await;
         let roles = DECLARED.into_iter().chain([Role::Stranger]).map(|role| names.role(role));
@@ -59,8 +63,8 @@ pub(super) async fn check(one: &PgMember, series: &Series) -> Result<Vec<Refusal
     outcome
 }
 
-async fn compare(one: &PgMember, series: &Series) -> Result<Vec<Refusal>, String> {
-    let mut edited = Deployment::start(one, EDITED, Model::new(series.is_team)).await?;
+async fn compare(one: &PgMember, session: &Session, series: &Series) -> Result<Vec<Refusal>, String> {
+    let mut edited = Deployment::start(one, session, EDITED, Model::new(series.is_team)).await?;
     for schema in [PUBLIC, "s0"] {
         edited.run_ddl(&Ddl::CreateTable(schema)).await;
     }
@@ -74,7 +78,10 @@ async fn compare(one: &PgMember, series: &Series) -> Result<Vec<Refusal>, String
     if edited.has_moved_table {
         edited.edit(&Edit::Database(Vec::new())).await?;
     }
-    let fresh = Deployment::like(one, &edited.model).await?;
+    for role in DECLARED {
+        edited.apply_role(role).await?;
+    }
+    let fresh = Deployment::like(one, session, &edited.model).await?;
     let (actual, expected) = (edited.abilities().await, fresh.abilities().await);
     if actual == expected {
         return Ok(edited.refusals);
@@ -102,7 +109,9 @@ struct Version {
 
 struct Deployment<'a> {
     one: &'a PgMember,
-    session: Session,
+    session: &'a Session,
+    /// A session in the database. Sessions are kept, because a new one spends most of its time on filling caches.
+    inside: OnceCell<Session>,
     names: SqlNames,
     model: Model,
     manifests: Manifests,
@@ -117,13 +126,18 @@ struct Deployment<'a> {
 
 impl<'a> Deployment<'a> {
     /// Applies the manifests that are in effect in `model`.
-    async fn start(one: &'a PgMember, names: SqlNames, model: Model) -> Result<Self, String> {
-        let session = one.session().await;
-        make_role(&session, STRANGERS_NAMESPACE, &names.role(Role::Stranger)).await;
+    async fn start(
+        one: &'a PgMember,
+        session: &'a Session,
+        names: SqlNames,
+        model: Model,
+    ) -> Result<Self, String> {
+        make_role(session, STRANGERS_NAMESPACE, &names.role(Role::Stranger)).await;
         session.sql(&format!("CREATE ROLE {}", names.newcomer())).await;
         let mut started = Self {
             one,
             session,
+            inside: OnceCell::new(),
             names,
             manifests: Manifests { roles: model.roles.clone(), database: model.database.clone() },
             model: Model { database: model.database, ..Model::new(model.is_team) },
@@ -150,12 +164,12 @@ impl<'a> Deployment<'a> {
     }
 
     /// A new cluster with the manifests and objects of `model`.
-    async fn like(one: &'a PgMember, model: &Model) -> Result<Self, String> {
+    async fn like(one: &'a PgMember, session: &'a Session, model: &Model) -> Result<Self, String> {
         let mut declared = model.clone();
         declared.database.schemas =
             model.objects.schemas.iter().copied().filter(|it| *it != PUBLIC).collect();
         declared.database.grants.retain(|_, (_, schemas)| !schemas.is_empty());
-        let mut fresh = Self::start(one, FRESH, declared).await?;
+        let mut fresh = Self::start(one, session, FRESH, declared).await?;
         if !fresh.refusals.is_empty() {
             return Err(format!("a new cluster refuses the manifests in effect: {:?}", fresh.refusals));
         }
@@ -235,7 +249,10 @@ impl<'a> Deployment<'a> {
         for _ in DECLARED {
             let effective = self.model.roles.clone();
             for role in DECLARED {
-                self.apply_role(role).await?;
+                let is_edited = matches!(edit, Edit::Role(edited, _) if *edited == role);
+                if is_edited || effective[&role] != self.manifests.roles[&role] {
+                    self.apply_role(role).await?;
+                }
             }
             if self.model.roles == effective || self.model.roles == self.manifests.roles {
                 break;
@@ -270,7 +287,7 @@ impl<'a> Deployment<'a> {
         self.run_as_owner(&rename.unwrap_or_else(|| format!("DROP SCHEMA {schema} CASCADE"))).await;
         if is_rechecked && self.is_database_ready {
             self.model.objects.schemas.extend(&self.manifests.database.schemas);
-            let outcome = self.database_resource().apply(self.one).await.result;
+            let outcome = self.database_resource().apply_from(self.one, self.session).await.result;
             self.judge(
                 "the recheck",
                 outcome.err(),
@@ -341,19 +358,20 @@ impl<'a> Deployment<'a> {
     }
 
     async fn run_inside(&self, sql: &str) {
-        self.one.session_in(&self.names.database()).await.sql(sql).await;
+        let database = self.names.database();
+        self.inside.get_or_init(|| self.one.session_in(&database)).await.sql(sql).await;
     }
 
     async fn apply_role(&mut self, role: Role) -> Result<(), String> {
         let predicted = self.model.apply_role(role, &self.manifests.roles[&role]);
-        let outcome = ensure_role(&self.session, &self.role_resource(role)).await;
+        let outcome = ensure_role(self.session, &self.role_resource(role)).await;
         self.judge(&format!("the role {role:?}"), outcome.err(), &predicted)
     }
 
     async fn apply_database(&mut self) -> Result<(), String> {
         let predicted = self.model.apply_database(&self.manifests.database);
         self.is_database_ready = predicted.is_empty();
-        let outcome = self.database_resource().apply(self.one).await.result;
+        let outcome = self.database_resource().apply_from(self.one, self.session).await.result;
         self.judge("the database", outcome.err(), &predicted)
     }
 

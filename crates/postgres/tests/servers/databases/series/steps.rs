@@ -131,7 +131,8 @@ impl RoleManifest {
 
 impl DatabaseManifest {
     pub(super) fn first() -> Self {
-        let grants = [(Role::B, (Access::Read, [PUBLIC, "s0"].into()))].into();
+        let grants =
+            [(Role::B, (Access::Read, ["s0"].into())), (Role::C, (Access::Write, [PUBLIC].into()))].into();
         Self { owner: Role::A, connect: None, schemas: ["s0"].into(), grants }
     }
 
