@@ -63,7 +63,10 @@ each_major!(long_rights_depend_only_on_the_last_manifests_in_2000_series, async 
         for refusal in BTreeSet::from_iter(check_seed(&one, &session, seed).await) {
             *counts.entry(refusal).or_default() += 1;
         }
+        // The runner takes a test that prints nothing for a long time for a hung one.
+        if seed % 100 == 99 {
+            println!("{} series have passed; those with each refusal: {counts:?}", seed + 1);
+        }
     }
-    println!("series with each refusal: {counts:?}");
     assert_eq!(counts.len(), model::Refusal::COUNT, "some refusal was never drawn");
 });
