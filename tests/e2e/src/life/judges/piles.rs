@@ -41,7 +41,7 @@ const MEMBER_BOUNDS: [(&str, usize); 8] = [
 const IDLE_LINES: u64 = 40;
 
 /// Prints lines of a name and a value. The arguments are the volume, the agent's private files, [`QUERY`]
-/// and the agent's program.
+/// and the agent's program. Diverged WAL does not count, because it stays until a user discards it.
 const MEASURE: &str = r#"
     data=$(readlink -f "$1/pgdata")
     stat -c 'directory %i/%W' "$data"
@@ -52,8 +52,8 @@ const MEASURE: &str = r#"
     done
     echo processes $(echo /proc/[0-9]* | wc -w)
     echo entries_in_data $(ls -A "$data" | wc -l)
-    echo files_beside_data $(find "$1" "$2" /tmp \( -path "$data" -o -name diverged -o -name spool \) -prune \
-        -o -type f -print | wc -l)
+    echo files_beside_data $(find "$1" "$2" /tmp \( -path "$data" -o -name diverged -o -name 'pgdata.diverged*' \
+        -o -name spool \) -prune -o -type f -print | wc -l)
     psql -XAt -F ' ' -U postgres -c "$3""#;
 const QUERY: &str = "SELECT 'physical_slots', count(*) FROM pg_replication_slots \
         WHERE slot_type = 'physical' \
