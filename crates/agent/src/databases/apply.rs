@@ -16,8 +16,8 @@ use api::names;
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::catalog::databases::{
-    Claim, DatabaseContents, DatabasesError, Difference, apply_database, drop_database, drop_role,
-    ensure_role, list_roles_without_resource, read_database_differences, read_role_differences,
+    AppliedDatabase, Claim, DatabaseContents, DatabasesError, Difference, apply_database, drop_database,
+    drop_role, ensure_role, list_roles_without_resource, read_database_differences, read_role_differences,
     record_generations, record_namespaces, wait_until_unused, withdraw_from_database, withdraw_from_role,
 };
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
@@ -93,17 +93,16 @@ pub(crate) async fn apply_databases(
             continue;
         }
         let claim = claim(&wanted, &object);
+        let is_refused = matches!(object, WantedObject::RefusedRole(_) | WantedObject::RefusedDatabase(_));
+        let scope = if is_refused { Scope::OnlyWithdrawals } else { Scope::Everything };
         tried.push(match object {
-            WantedObject::Role(role) => Box::pin(ensure_wanted_role(&mut session, role, claim)).await?,
-            WantedObject::RefusedRole(role) => Box::pin(withdraw_role(&mut session, role, claim)).await?,
-            WantedObject::RefusedDatabase(database) => {
-                let contents = contents_of(database, &claim, namespaces, &withheld);
-                Box::pin(withdraw_database(&mut session, database, claim, contents)).await?
+            WantedObject::Role(role) | WantedObject::RefusedRole(role) => {
+                Box::pin(apply_wanted_role(&mut session, role, claim, scope)).await?
             }
-            WantedObject::Database(database) => {
+            WantedObject::Database(database) | WantedObject::RefusedDatabase(database) => {
                 let contents = contents_of(database, &claim, namespaces, &withheld);
                 let applied =
-                    Box::pin(ensure_wanted_database(&mut session, database, claim, contents)).await?;
+                    Box::pin(apply_wanted_database(&mut session, database, claim, contents, scope)).await?;
                 Applied {
                     in_extensions: applied.in_extensions.filter(|_| wanted.report_extensions),
                     ..applied
@@ -167,73 +166,86 @@ async fn drop_if_still_wanted(
     Ok(Some(Applied { role_stays, ..session.report_outcome(mark, outcome)? }))
 }
 
-async fn ensure_wanted_role(
+/// How much of a resource is applied.
+#[derive(Clone, Copy)]
+enum Scope {
+    Everything,
+    /// The operator has refused the spec, so only what it takes away applies.
+    OnlyWithdrawals,
+}
+
+async fn apply_wanted_role(
     session: &mut ReusedSession<'_>,
     role: &WantedRole,
     claim: Claim,
+    scope: Scope,
 ) -> anyhow::Result<Applied> {
     let mark = &role.mark;
     let spec = match role_of(role, claim) {
         Ok(spec) => spec,
         Err(why) => return Ok(Applied { error: Some(why), ..applied(mark) }),
     };
-    let outcome = ensure_role(session.get().await?, &spec).await;
+    let open = session.get().await?;
+    let outcome = match scope {
+        Scope::Everything => ensure_role(open, &spec).await,
+        Scope::OnlyWithdrawals => withdraw_from_role(open, &spec).await.map(|()| false),
+    };
     let other_password = matches!(outcome, Ok(true));
-    let report = session.report_outcome(mark, outcome)?;
-    let differences = read_role_differences(session.get().await?, &spec).await.unwrap_or_default();
-    Ok(Applied { other_password, differences: describe(&differences, &spec.claim), ..report })
+    let report = Applied { other_password, ..session.report_outcome(mark, outcome)? };
+    let differences = read_role_differences(session.get().await?, &spec).await;
+    Ok(with_differences(report, differences, &spec.claim))
 }
 
-async fn ensure_wanted_database(
+async fn apply_wanted_database(
     session: &mut ReusedSession<'_>,
     database: &WantedDatabase,
     claim: Claim,
     contents: DatabaseContents,
+    scope: Scope,
 ) -> anyhow::Result<Applied> {
     let spec = database_of(database, claim);
     let layout = session.layout;
     let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
-    let outcome = apply_database(session.get().await?, enter, &spec, &contents).await;
-    let done = outcome.result.as_ref().ok();
-    Ok(Applied {
+    let open = session.get().await?;
+    let outcome = match scope {
+        Scope::Everything => apply_database(open, enter, &spec, &contents).await,
+        Scope::OnlyWithdrawals => {
+            withdraw_from_database(open, enter, &spec, &contents).await.map(|()| AppliedDatabase::default())
+        }
+    };
+    let done = outcome.as_ref().ok();
+    let report = Applied {
         unexpected_role: done.and_then(|done| done.kept_role.as_ref()).map(truncated),
         in_extensions: done.and_then(|done| done.in_extensions.as_ref()).map(truncated),
-        differences: describe(&outcome.differences, &spec.claim),
-        ..session.report_outcome(&database.mark, outcome.result)?
-    })
-}
-
-async fn withdraw_role(
-    session: &mut ReusedSession<'_>,
-    role: &WantedRole,
-    claim: Claim,
-) -> anyhow::Result<Applied> {
-    let spec = role_of(role, claim).map_err(anyhow::Error::msg)?;
-    let outcome = withdraw_from_role(session.get().await?, &spec).await;
-    let report = session.report_outcome(&role.mark, outcome)?;
-    let differences = read_role_differences(session.get().await?, &spec).await.unwrap_or_default();
-    Ok(Applied { differences: describe(&differences, &spec.claim), ..report })
-}
-
-async fn withdraw_database(
-    session: &mut ReusedSession<'_>,
-    database: &WantedDatabase,
-    claim: Claim,
-    contents: DatabaseContents,
-) -> anyhow::Result<Applied> {
-    let spec = database_of(database, claim);
-    let layout = session.layout;
-    let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
-    let outcome = withdraw_from_database(session.get().await?, enter, &spec, &contents).await;
-    let report = session.report_outcome(&database.mark, outcome)?;
+        ..session.report_outcome(&database.mark, outcome)?
+    };
     let differences = read_database_differences(session.get().await?, &spec, &contents).await;
-    Ok(Applied { differences: describe(&differences.unwrap_or_default(), &spec.claim), ..report })
+    Ok(with_differences(report, differences, &spec.claim))
 }
 
-/// An operator that sends no generations has no field for differences.
-fn describe(differences: &[Difference], claim: &Claim) -> Option<String> {
-    let all: Vec<_> = differences.iter().map(Difference::to_string).collect();
-    (claim.generation.is_some() && !all.is_empty()).then(|| truncated(&all.join(". Also, ")))
+/// A failed comparison must not read as "no differences". So it becomes the resource's error, which also makes the
+/// agent try again soon.
+fn with_differences(
+    report: Applied,
+    found: Result<Vec<Difference>, DatabasesError>,
+    claim: &Claim,
+) -> Applied {
+    // An operator that sends no generations has no field for differences.
+    if claim.generation.is_none() {
+        return report;
+    }
+    match found {
+        Ok(differences) => {
+            let all: Vec<_> = differences.iter().map(Difference::to_string).collect();
+            Applied { differences: (!all.is_empty()).then(|| truncated(&all.join(". Also, "))), ..report }
+        }
+        Err(error) => {
+            tracing::warn!(resource = report.uid, %error, "cannot compare the rights with the resource");
+            let unknown =
+                || truncated(&format_args!("the rights could not be compared with the spec: {error}"));
+            Applied { error: Some(report.error.unwrap_or_else(unknown)), ..report }
+        }
+    }
 }
 
 fn truncated(message: &impl std::fmt::Display) -> String {
@@ -289,4 +301,19 @@ impl ReusedSession<'_> {
 
 fn applied(mark: &Mark) -> Applied {
     Applied { uid: mark.uid.clone(), digest: mark.digest.clone(), ..Applied::default() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_failed_comparison_is_an_error_and_hides_no_other() {
+        let claim = Claim { uid: String::new(), adopt: false, tenant: None, generation: Some(1) };
+        let failed = |report| with_differences(report, Err(DatabasesError::DamagedRegistry), &claim).error;
+        assert!(failed(Applied::default()).is_some_and(|error| error.contains("could not be compared")));
+        let refused = Applied { error: Some("no such group".to_owned()), ..Applied::default() };
+        assert_eq!(failed(refused).as_deref(), Some("no such group"));
+        assert_eq!(with_differences(Applied::default(), Ok(Vec::new()), &claim), Applied::default());
+    }
 }

@@ -34,7 +34,7 @@ use crate::settings::SUPERUSER;
 use registry::{Registry, RegistryEntry};
 
 pub use self::parameters::Parameters;
-pub use apply_database::{AppliedDatabase, DatabaseOutcome, apply_database, withdraw_from_database};
+pub use apply_database::{AppliedDatabase, apply_database, withdraw_from_database};
 pub use connect::Connect;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};

@@ -2,7 +2,6 @@
 //!
 //! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/series.rs`.
 
-use super::differences::{Difference, read_database_differences};
 use super::grants::revocations::{has_rights_to_withdraw, withdraw_grants};
 use super::owner::change_owner;
 use super::{
@@ -10,12 +9,6 @@ use super::{
     ensure_database_options, list_in_extensions,
 };
 use crate::server::session::{ConnectError, Session};
-
-#[derive(Debug)]
-pub struct DatabaseOutcome {
-    pub result: Result<AppliedDatabase, DatabasesError>,
-    pub differences: Vec<Difference>,
-}
 
 #[derive(Debug, Default)]
 pub struct AppliedDatabase {
@@ -33,7 +26,7 @@ pub async fn apply_database<Entering>(
     enter: impl Fn() -> Entering,
     database: &DatabaseSpec,
     contents: &DatabaseContents,
-) -> DatabaseOutcome
+) -> Result<AppliedDatabase, DatabasesError>
 where
     Entering: Future<Output = Result<Session, ConnectError>>,
 {
@@ -43,11 +36,7 @@ where
     {
         tracing::warn!(resource = database.claim.uid, %error, "cannot revoke the rights that an edit removes");
     }
-    let differences = match &result {
-        Err(error) if !error.leaves_session_idle() => Vec::new(),
-        _ => read_database_differences(session, database, contents).await.unwrap_or_default(),
-    };
-    DatabaseOutcome { result, differences }
+    result
 }
 
 async fn ensure_everything<Entering>(

@@ -1,7 +1,8 @@
 //! Resources that a test edits and applies as the agent does, and logins that try what a role can do.
 
 use postgres::catalog::databases::{
-    DatabaseOutcome, Difference, apply_database, read_role_differences, record_generations,
+    AppliedDatabase, Difference, apply_database, read_database_differences, read_role_differences,
+    record_generations,
 };
 
 use super::tenants::{claim_of, role_of, tenant};
@@ -44,6 +45,12 @@ pub(super) async fn upgrade_role(session: &Session, role: &mut RoleSpec) -> Vec<
     read_role_differences(session, role).await.unwrap()
 }
 
+#[derive(Debug)]
+pub(super) struct DatabaseOutcome {
+    pub(super) result: Result<AppliedDatabase, DatabasesError>,
+    pub(super) differences: Vec<Difference>,
+}
+
 #[derive(Debug, Clone)]
 pub(super) struct DatabaseResource {
     pub(super) spec: DatabaseSpec,
@@ -73,10 +80,17 @@ impl DatabaseResource {
     }
 
     pub(super) async fn apply(&mut self, member: &PgMember) -> DatabaseOutcome {
-        self.apply_from(member, &member.session().await).await
+        let session = member.session().await;
+        let result = self.apply_from(member, &session).await;
+        let differences = read_database_differences(&session, &self.spec, &self.contents).await.unwrap();
+        DatabaseOutcome { result, differences }
     }
 
-    pub(super) async fn apply_from(&mut self, member: &PgMember, session: &Session) -> DatabaseOutcome {
+    pub(super) async fn apply_from(
+        &mut self,
+        member: &PgMember,
+        session: &Session,
+    ) -> Result<AppliedDatabase, DatabasesError> {
         self.contents.generation = self.spec.claim.generation;
         self.spec.options.is_private =
             self.contents.connect == Some(postgres::catalog::databases::Connect::Granted);

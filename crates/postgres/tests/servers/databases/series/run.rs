@@ -287,7 +287,7 @@ impl<'a> Deployment<'a> {
         self.run_as_owner(&rename.unwrap_or_else(|| format!("DROP SCHEMA {schema} CASCADE"))).await;
         if is_rechecked && self.is_database_ready {
             self.model.objects.schemas.extend(&self.manifests.database.schemas);
-            let outcome = self.database_resource().apply_from(self.one, self.session).await.result;
+            let outcome = self.database_resource().apply_from(self.one, self.session).await;
             self.judge(
                 "the recheck",
                 outcome.err(),
@@ -371,7 +371,7 @@ impl<'a> Deployment<'a> {
     async fn apply_database(&mut self) -> Result<(), String> {
         let predicted = self.model.apply_database(&self.manifests.database);
         self.is_database_ready = predicted.is_empty();
-        let outcome = self.database_resource().apply_from(self.one, self.session).await.result;
+        let outcome = self.database_resource().apply_from(self.one, self.session).await;
         self.judge("the database", outcome.err(), &predicted)
     }
 
