@@ -889,6 +889,15 @@ spec:
                         maxLength: 63
                         minLength: 1
                         type: string
+                      repositoryAsOf:
+                        description: |-
+                          Reads the repository as it was at this time, such as `2026-12-24T15:30:00Z`, so that backups which were
+                          deleted later can be restored. Needs a bucket that keeps versions.
+                        maxLength: 64
+                        type: string
+                        x-kubernetes-validations:
+                        - message: 'bootstrap.restore.repositoryAsOf: write a date, a time with seconds and the offset from UTC, such as 2026-12-24 16:30:00+01 or 2026-12-24T15:30:00Z'
+                          rule: self.matches('^[0-9]{4}-[0-9]{2}-[0-9]{2}[Tt ]([01][0-9]|2[0-3]):[0-5][0-9]:[0-5][0-9]([.,][0-9]{1,9})?([Zz]|[-+]([01][0-9]|2[0-3])(:?[0-5][0-9])?)$') && timestamp(self.substring(0, 10) + 'T00:00:00Z') < timestamp('9999-01-01T00:00:00Z')
                       skipVerification:
                         description: Skips the verification of checksums, tables and indexes, to save time or to rescue a damaged database.
                         type: boolean
@@ -941,6 +950,8 @@ spec:
                     x-kubernetes-validations:
                     - message: 'bootstrap.restore.optional: restores the newest data of this cluster, so it excludes target, backup, clusterUid and cluster; remove them, or remove optional'
                       rule: '!has(self.optional) || !self.optional || !(has(self.target) || has(self.backup) || has(self.clusterUid) || has(self.cluster))'
+                    - message: 'bootstrap.restore.optional: restores the newest data of this cluster, so it excludes repositoryAsOf; remove one of them'
+                      rule: '!has(self.optional) || !self.optional || !has(self.repositoryAsOf)'
                 type: object
                 x-kubernetes-validations:
                 - message: 'bootstrap.import: excludes bootstrap.restore, unless that has optional: true; remove one of them'
@@ -2076,6 +2087,12 @@ spec:
                     required:
                     - name
                     type: object
+                  minTlsVersion:
+                    description: The oldest version of TLS that members and session proxies accept, in quotes. Defaults to `"1.2"`.
+                    enum:
+                    - '1.2'
+                    - '1.3'
+                    type: string
                   parameters:
                     additionalProperties:
                       maxItems: 0
@@ -2105,6 +2122,14 @@ spec:
                     enum:
                     - local
                     - network
+                    type: string
+                  tuning:
+                    description: |-
+                      `auto` derives the memory settings from each pod's memory, and allows more WAL between checkpoints. Defaults to
+                      `none`.
+                    enum:
+                    - none
+                    - auto
                     type: string
                 type: object
               proxy:
@@ -4055,6 +4080,8 @@ spec:
               rule: '!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))'
             - message: 'bootstrap.restore.optional: needs a repository that this cluster makes backups in, or it would restore old data after the next loss; remove readOnly'
               rule: '!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)'
+            - message: 'bootstrap.restore.repositoryAsOf: needs a bucket that keeps versions, and a volume keeps none; remove it'
+              rule: '!has(self.bootstrap.restore) || !has(self.bootstrap.restore.repositoryAsOf) || has(self.bootstrap.restore.cluster) || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.volume))'
             - message: 'logicalReplication: with durability.mode async, a failover takes back commits that consumers have seen; write mode: quorum'
               rule: '!has(self.logicalReplication) || !self.logicalReplication.enabled || self.durability.mode != ''async'''
           status:

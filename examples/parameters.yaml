@@ -17,8 +17,8 @@ spec:
   storage:
     size: 10Gi
   postgres:
+    tuning: auto    # derives shared_buffers and others from the memory, unless parameters has them
     parameters:
-      shared_buffers: 128MB
       work_mem: 16MB
       max_connections: "150"
       log_min_duration_statement: 500ms

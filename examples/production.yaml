@@ -18,9 +18,7 @@ spec:
     requests: {cpu: 500m, memory: 2Gi}
     limits: {memory: 2Gi}
   postgres:
-    parameters:
-      shared_buffers: 512MB       # a quarter of the memory
-      effective_cache_size: 1536MB
+    tuning: auto                  # shared_buffers and others follow the memory
     sharedPreloadLibraries: [pg_stat_statements]
   scheduling:
     affinity:

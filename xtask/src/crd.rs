@@ -5,6 +5,7 @@ mod constants;
 mod fields;
 mod markdown;
 mod metrics;
+mod refused_parameters;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -51,6 +52,9 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         constants::labels_page(&(api_source("names/labels.rs")? + &api_source("names.rs")?))?,
     ));
     files.push((reference_page("metrics"), metrics::page()?));
+    files.push((reference_page("parameters"), refused_parameters::page()));
+    let of_chart = checkout::root().join("charts/matriarch-operator/files");
+    files.extend(refused_parameters::chart_files().map(|(name, text)| (of_chart.join(name), text)));
     let mut stale = Vec::new();
     for (path, text) in files {
         if std::fs::read_to_string(&path).unwrap_or_default() == text {

@@ -46,11 +46,13 @@ spec:
       expression: >-
         variables.parameters.filter(name, name.lowerAscii() in ['max_replication_slots', 'max_wal_senders']
         && string(variables.parameters[name]).matches('^ *[0-9]+ *$') && int(string(variables.parameters[name]).trim()) < 20)
+    - name: fields
+      expression: >-
+        {{ .Files.Get "files/replaced-parameters.yaml" | fromYaml | toJson }}
     - name: refused
       expression: >-
         variables.owned.map(name, name + (
-        name.lowerAscii() == 'wal_level' ? ': set spec.logicalReplication.enabled instead'
-        : name.lowerAscii() == 'shared_preload_libraries' ? ': write it in postgres.sharedPreloadLibraries instead'
+        name.lowerAscii() in variables.fields ? ': set spec.' + variables.fields[name.lowerAscii()] + ' instead'
         : ': belongs to the operator; remove it'))
         + variables.low.map(name, name + ': write 20 or more')
     - name: pools

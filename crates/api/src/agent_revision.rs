@@ -172,6 +172,9 @@ capabilities! {
     DisposableTables: 5, Reported, "carry sessions that have used the unlogged tables that you name", ["proxy.disposableTables"];
     InlineSql: 5, Unaffected, "run SQL from the manifest in a new database", ["bootstrap.init.sql.text"];
     CredentialsKeys: 5, Reported, "read the credentials for S3 from keys that you name", ["backup.repositories.s3.credentialsKeys"];
+    Tuning: 5, Replaced, "derive settings from its memory", ["postgres.tuning: auto"];
+    MinTlsVersion: 5, Reported, "require TLS 1.3", ["postgres.minTlsVersion: 1.3"];
+    RepositoryAsOf: 5, Unaffected, "restore from earlier versions of a bucket", ["bootstrap.restore.repositoryAsOf"];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

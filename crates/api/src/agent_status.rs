@@ -31,6 +31,9 @@ pub struct AgentStatus {
     /// How far a long action has come.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub progress: Option<String>,
+    /// The parameters that the member has derived from its memory, unless the user's replace them.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub derived_parameters: BTreeMap<String, String>,
     /// An `ha::View`. Null while the agent starts.
     #[serde(skip_serializing_if = "Value::is_null")]
     pub view: Value,

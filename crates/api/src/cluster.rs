@@ -48,7 +48,7 @@ pub use monitoring::{Monitoring, QuerySource};
 pub use network::MemberNetworkPolicy;
 pub use pools::{Pool, PoolRole, ReplayStatus, UnknownPoolRole};
 pub use postgres::extension_image::ExtensionImage;
-pub use postgres::{HbaSecret, Postgres, SuperuserLogin};
+pub use postgres::{HbaSecret, Postgres, SuperuserLogin, TlsVersion, Tuning};
 pub use proxy::{Proxy, ProxyMode};
 pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
@@ -133,6 +133,8 @@ pub use volume_fault::{FaultyVolume, Remount, VolumeFault};
         .message("bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with"),
     validation = Rule::new("!has(self.bootstrap.restore) || !has(self.bootstrap.restore.optional) || !self.bootstrap.restore.optional || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.readOnly) || !it.readOnly)")
         .message("bootstrap.restore.optional: needs a repository that this cluster makes backups in, or it would restore old data after the next loss; remove readOnly"),
+    validation = Rule::new("!has(self.bootstrap.restore) || !has(self.bootstrap.restore.repositoryAsOf) || has(self.bootstrap.restore.cluster) || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.volume))")
+        .message("bootstrap.restore.repositoryAsOf: needs a bucket that keeps versions, and a volume keeps none; remove it"),
     validation = Rule::new("!has(self.logicalReplication) || !self.logicalReplication.enabled || self.durability.mode != 'async'")
         .message("logicalReplication: with durability.mode async, a failover takes back commits that consumers have seen; write mode: quorum"),
 )]

@@ -33,6 +33,7 @@ pub mod settings;
 pub mod site;
 mod size;
 pub mod text;
+pub mod trial_restore;
 
 pub use agent_revision::{AgentRevision, Capability, OlderMembers};
 pub use backups::PostgresBackup;

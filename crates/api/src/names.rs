@@ -28,6 +28,12 @@ pub const POOL_VARIABLE: &str = "MATRIARCH_POOL";
 pub const POOL_ROLE_VARIABLE: &str = "MATRIARCH_POOL_ROLE";
 /// The variable that names a member's image while that image is being rolled out.
 pub const NEW_IMAGE_VARIABLE: &str = "MATRIARCH_NEW_IMAGE";
+/// Environment variable of a member: `true` with `postgres.tuning: auto`.
+pub const TUNED_VARIABLE: &str = "MATRIARCH_TUNED";
+/// Environment variable of a tuned member: the stated memory of its container, in bytes.
+pub const MEMORY_VARIABLE: &str = "MATRIARCH_MEMORY";
+/// Environment variable of a tuned member: the huge pages of its container, in bytes.
+pub const HUGE_PAGES_VARIABLE: &str = "MATRIARCH_HUGE_PAGES";
 /// The key of the cluster's UID in the Secret [`proxy_sidecar_secret`].
 pub const CLUSTER_UID_KEY: &str = "cluster-uid";
 /// The key of [`crate::MemberSettings`] in the ConfigMap `<cluster>-settings`.

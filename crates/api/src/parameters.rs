@@ -6,12 +6,12 @@
 //! - values below a parameter's minimum;
 //! - names and values that could inject a line into a configuration file.
 //!
-//! The Helm chart's admission policy also lists the owned parameters. `tests/integration/crd.rs` compares the two lists.
+//! The Helm chart's admission policy also lists the owned parameters. `cargo xtask crd` generates its lists.
 
 /// The maximum number of parameters that a cluster may set.
 pub const MAX_PARAMETERS: u32 = 256;
 
-pub use ::parameters::{MINIMUMS, OWNED, OWNED_PREFIXES, hba};
+pub use ::parameters::{MINIMUMS, OWNED, OWNED_PREFIXES, hba, tuning};
 
 const FIELD: &str = "postgres.parameters";
 
@@ -30,16 +30,8 @@ pub enum ParameterError {
         /// The name as written.
         name: String,
     },
-    /// The parameter is `wal_level`, which users set for logical replication. The spec has a field for that.
-    #[error(
-        "{FIELD}.{name}: set spec.logicalReplication.enabled instead, which also keeps slots through a failover"
-    )]
-    LogicalReplication {
-        /// The name as written.
-        name: String,
-    },
     /// The spec has a dedicated field for this parameter.
-    #[error("{FIELD}.{name}: write it in {field} instead")]
+    #[error("{FIELD}.{name}: set spec.{field} instead")]
     OwnField {
         /// The name as written.
         name: String,
@@ -88,11 +80,8 @@ pub fn check(name: &str, value: &str) -> Result<(), ParameterError> {
     if !well_formed || name.len() > 127 {
         return Err(ParameterError::Name { name: name.into() });
     }
-    if name.eq_ignore_ascii_case("shared_preload_libraries") {
-        return Err(ParameterError::OwnField { name: name.into(), field: "postgres.sharedPreloadLibraries" });
-    }
-    if name.eq_ignore_ascii_case("wal_level") {
-        return Err(ParameterError::LogicalReplication { name: name.into() });
+    if let Some(field) = ::parameters::replacement(name) {
+        return Err(ParameterError::OwnField { name: name.into(), field });
     }
     if ::parameters::is_owned(name) {
         return Err(ParameterError::Owned { name: name.into() });
@@ -137,17 +126,22 @@ mod tests {
 
     #[test]
     fn refuses_owned_names_in_any_case() {
-        for name in ["fsync", "FSYNC", "Synchronous_Standby_Names", "primary_conninfo", "restore_command"] {
+        for name in ["fsync", "FSYNC", "Hot_Standby", "primary_conninfo", "ssl_ciphers"] {
             assert!(matches!(check(name, "off"), Err(ParameterError::Owned { .. })), "{name}");
         }
-        let refused = check("shared_preload_libraries", "x").unwrap_err().to_string();
-        assert!(refused.contains("sharedPreloadLibraries"));
     }
 
     #[test]
-    fn a_parameter_for_logical_replication_is_refused_with_a_reason() {
-        let refused = check("WAL_level", "logical").unwrap_err().to_string();
-        assert!(refused.starts_with("postgres.parameters.WAL_level: set spec.logicalReplication"));
+    fn a_refusal_names_the_field_that_replaces_the_parameter() {
+        for (name, field) in [
+            ("WAL_level", "logicalReplication.enabled"),
+            ("Synchronous_Standby_Names", "durability"),
+            ("shared_preload_libraries", "postgres.sharedPreloadLibraries"),
+            ("ssl_min_protocol_version", "postgres.minTlsVersion"),
+        ] {
+            let refused = check(name, "x").unwrap_err().to_string();
+            assert_eq!(refused, format!("postgres.parameters.{name}: set spec.{field} instead"));
+        }
     }
 
     #[test]

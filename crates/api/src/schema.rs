@@ -34,9 +34,17 @@ pub(crate) fn string_map(_: &mut SchemaGenerator) -> Schema {
     })
 }
 
+pub(crate) fn target_time(_: &mut SchemaGenerator) -> Schema {
+    time_with_zone("bootstrap.restore.target.time")
+}
+
+pub(crate) fn repository_time(_: &mut SchemaGenerator) -> Schema {
+    time_with_zone("bootstrap.restore.repositoryAsOf")
+}
+
 /// A time with a zone, in the form of RFC 3339 or of psql. The format `date-time` would refuse the second.
 /// The rule admits nothing that the operator cannot parse: `timestamp` fails for a day that does not exist.
-pub(crate) fn target_time(_: &mut SchemaGenerator) -> Schema {
+fn time_with_zone(field: &str) -> Schema {
     const HOUR: &str = "([01][0-9]|2[0-3])";
     const SIXTY: &str = "[0-5][0-9]";
     let form = format!(
@@ -48,7 +56,7 @@ pub(crate) fn target_time(_: &mut SchemaGenerator) -> Schema {
         "maxLength": 64,
         "x-kubernetes-validations": [{
             "rule": format!("self.matches('{form}') && {has_day}"),
-            "message": "bootstrap.restore.target.time: write a date, a time with seconds and the offset from UTC, such as 2026-12-24 16:30:00+01 or 2026-12-24T15:30:00Z",
+            "message": format!("{field}: write a date, a time with seconds and the offset from UTC, such as 2026-12-24 16:30:00+01 or 2026-12-24T15:30:00Z"),
         }],
     })
 }

@@ -55,6 +55,12 @@ pub struct MemberSettings {
     /// Settings of PostgreSQL, already checked by [`crate::parameters::check_all`].
     #[serde(default)]
     pub postgres: PostgresSettings,
+    /// Whether PostgreSQL refuses TLS 1.2. It is no part of `postgres`, so that it holds while parameters are refused.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub requires_tls_13: bool,
+    /// Whether the spec stops the cluster. No client then waits for the leader's last look at its archive.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops: bool,
     /// The size of a new volume in bytes. Members use it as an upper bound on the measured size of theirs,
     /// because a volume backed by a plain directory reports the whole disk's size. Older operators omit it.
     #[serde(default, skip_serializing_if = "Option::is_none")]

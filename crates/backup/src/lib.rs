@@ -22,6 +22,7 @@ mod retention;
 mod segments;
 mod site_files;
 mod stanza;
+mod versions;
 
 pub use configuration::{
     Azure, AzureLogin, Gcs, GcsLogin, RepositoryConfig, S3, S3Login, Server, Store, aws_variables,
@@ -38,6 +39,7 @@ pub use repository::{BackupKind, PgBackRest};
 pub use retention::RetentionPolicy;
 pub use segments::ArchivedSegment;
 pub use site_files::{SiteFile, SiteFileContent};
+pub use versions::BackupTraces;
 
 #[cfg(test)]
 #[path = "../../../tests/released/samples.rs"]

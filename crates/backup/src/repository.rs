@@ -60,6 +60,8 @@ pub struct PgBackRest {
     /// The repository's path, and whether it is encrypted. Both take precedence over the configuration file.
     path: String,
     is_encrypted: bool,
+    /// If set, commands read the versions that the store had at this time, in the form that pgBackRest takes.
+    pub(crate) target_time: Option<String>,
     pub(crate) signing_key: ring::hmac::Key,
 }
 
@@ -93,6 +95,7 @@ impl PgBackRest {
             is_on_host: matches!(repository.store, Store::Host(_)),
             path: repository.path.clone(),
             is_encrypted: true,
+            target_time: None,
             signing_key: ring::hmac::Key::new(ring::hmac::HMAC_SHA256, repository.passphrase.0.as_bytes()),
         })
     }
@@ -211,6 +214,9 @@ impl PgBackRest {
         program.envs(self.environment.iter().cloned());
         program.arg(format!("--repo1-path={}", self.path));
         program.args((!self.is_encrypted).then_some("--repo1-cipher-type=none"));
+        if let Some(time) = &self.target_time {
+            program.arg("--repo=1").arg(format!("--repo-target-time={time}"));
+        }
         program.stdout(Stdio::piped()).stderr(Stdio::piped());
         // The start waits until the program is loaded, which can take seconds on a busy disk.
         let started = tokio::task::spawn_blocking(move || program.spawn()).await;

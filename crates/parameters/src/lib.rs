@@ -9,6 +9,7 @@
 //! their own crate, which has no dependencies.
 
 pub mod hba;
+pub mod tuning;
 
 /// The oldest supported major version of PostgreSQL. The programs of PostgreSQL 14 lack options that the
 /// agent needs, such as `initdb --locale-provider`.
@@ -123,6 +124,29 @@ pub const OWNED_PREFIXES: &[&str] = &[
     "wal_sender_",
 ];
 
+/// Owned parameters whose purpose a field of the spec serves, each with that field. Refusals name it.
+pub const REPLACED: &[(&str, &str)] = &[
+    ("archive_command", "backup"),
+    ("archive_library", "backup"),
+    ("archive_mode", "backup"),
+    ("hba_file", "postgres.hba"),
+    ("recovery_min_apply_delay", "pools.delay"),
+    ("recovery_target_lsn", "bootstrap.restore.target"),
+    ("recovery_target_name", "bootstrap.restore.target"),
+    ("recovery_target_time", "bootstrap.restore.target"),
+    ("recovery_target_xid", "bootstrap.restore.target"),
+    ("restore_command", "bootstrap.restore"),
+    ("shared_preload_libraries", "postgres.sharedPreloadLibraries"),
+    ("ssl_cert_file", "tls"),
+    ("ssl_key_file", "tls"),
+    ("ssl_min_protocol_version", "postgres.minTlsVersion"),
+    ("sync_replication_slots", "logicalReplication.enabled"),
+    ("synchronized_standby_slots", "logicalReplication.enabled"),
+    ("synchronous_commit", "durability"),
+    ("synchronous_standby_names", "durability"),
+    ("wal_level", "logicalReplication.enabled"),
+];
+
 /// Parameters that users may set, each with the minimum that replication needs from the first start.
 pub const MINIMUMS: &[(&str, u64)] = &[("max_replication_slots", 20), ("max_wal_senders", 20)];
 
@@ -132,6 +156,12 @@ pub fn is_owned(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     OWNED.binary_search(&name.as_str()).is_ok()
         || OWNED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+}
+
+/// The field of the spec that replaces an owned parameter.
+#[must_use]
+pub fn replacement(name: &str) -> Option<&'static str> {
+    REPLACED.iter().find(|(replaced, _)| replaced.eq_ignore_ascii_case(name)).map(|(_, field)| *field)
 }
 
 /// Returns the parameter's minimum if `value` is below it. A non-integer counts as too low.
@@ -186,5 +216,6 @@ mod tests {
         assert!(OWNED.is_sorted() && OWNED_PREFIXES.is_sorted());
         assert!(OWNED.windows(2).all(|pair| pair[0] != pair[1]));
         assert!(OWNED.iter().all(|name| name.to_ascii_lowercase() == **name));
+        assert!(REPLACED.is_sorted() && REPLACED.iter().all(|(name, _)| is_owned(name)));
     }
 }

@@ -33,3 +33,6 @@ pub use tls::{
     proxy_server_config,
 };
 pub use validity::{Validity, ValidityError, needs_renewal, validity};
+
+/// A key in the Secrets of session proxies. With the value `1.3`, a proxy refuses older versions of TLS.
+pub const MIN_TLS_VERSION_KEY: &str = "min-tls-version";

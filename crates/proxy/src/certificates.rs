@@ -1,6 +1,7 @@
 //! The proxy's TLS configurations, which follow the mounted files.
 
 use std::cell::RefCell;
+use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use ring::digest;
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::extensions::GeneralName;
@@ -24,11 +25,12 @@ use crate::Flags;
 use crate::metrics::Metrics;
 
 pub(crate) const ALPN: &[u8] = b"postgresql";
+static ONLY_TLS_13: &[&SupportedProtocolVersion] = &[&rustls::version::TLS13];
 const RELOAD_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The paths or the contents of the files, in the order in which `Tls::new` takes them. A side-car has none for its
 /// clients.
-type Files<T> = [T; 6];
+type Files<T> = [T; 7];
 
 pub(crate) struct Certificates {
     paths: Files<Option<PathBuf>>,
@@ -62,6 +64,7 @@ impl Certificates {
             of_clients("tls.crt"),
             of_clients("tls.key"),
             Some(flags.postgres_ca.clone()),
+            of_agents(pki::MIN_TLS_VERSION_KEY),
         ];
         let contents = read(&paths)?;
         let tls = Rc::new(Tls::new(&contents, &paths)?);
@@ -101,7 +104,12 @@ fn read(paths: &Files<Option<PathBuf>>) -> anyhow::Result<Files<Zeroizing<String
     let mut contents = Files::<Zeroizing<String>>::default();
     for (content, path) in contents.iter_mut().zip(paths) {
         let Some(path) = path else { continue };
-        **content = std::fs::read_to_string(path).with_context(|| format!("read {}", path.display()))?;
+        **content = match std::fs::read_to_string(path) {
+            Err(error) if error.kind() == ErrorKind::NotFound && path.ends_with(pki::MIN_TLS_VERSION_KEY) => {
+                continue;
+            }
+            read => read.with_context(|| format!("read {}", path.display()))?,
+        };
     }
     Ok(contents)
 }
@@ -109,23 +117,27 @@ fn read(paths: &Files<Option<PathBuf>>) -> anyhow::Result<Files<Zeroizing<String
 impl Tls {
     fn new(
         files: &Files<Zeroizing<String>>,
-        [.., server_key_path, _]: &Files<Option<PathBuf>>,
+        [.., server_key_path, _, _]: &Files<Option<PathBuf>>,
     ) -> anyhow::Result<Self> {
-        let [own_certificate, own_key, cluster_ca, server_certificate, server_key, postgres_ca] = files;
+        let [own_certificate, own_key, cluster_ca, server_certificate, server_key, postgres_ca, oldest] =
+            files;
+        let versions = if oldest.trim() == "1.3" { ONLY_TLS_13 } else { rustls::DEFAULT_VERSIONS };
         let cluster_ca = Bundle::from_pem(cluster_ca).context("use ca.crt of --agent-tls")?;
         let mut to_agents =
             pki::proxy_client_config(&cluster_ca, own_certificate, own_key).context("use --agent-tls")?;
         to_agents.resumption = Resumption::disabled();
 
-        let for_clients =
-            server_key_path.as_ref().map(|_| ClientTls::new(server_certificate, server_key)).transpose()?;
+        let for_clients = server_key_path
+            .as_ref()
+            .map(|_| ClientTls::new(server_certificate, server_key, versions))
+            .transpose()?;
 
         let mut roots = RootCertStore::empty();
         for authority in Bundle::from_pem(postgres_ca).context("use --postgres-ca")?.certificates() {
             roots.add(authority.clone()).context("use --postgres-ca")?;
         }
         let mut to_postgres = ClientConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
+            .with_protocol_versions(versions)?
             .with_root_certificates(roots)
             .with_no_client_auth();
         to_postgres.resumption = Resumption::disabled();
@@ -139,12 +151,16 @@ impl Tls {
 }
 
 impl ClientTls {
-    fn new(certificate: &str, key: &str) -> anyhow::Result<Self> {
+    fn new(
+        certificate: &str,
+        key: &str,
+        versions: &[&'static SupportedProtocolVersion],
+    ) -> anyhow::Result<Self> {
         let (chain, key) = pki::identity(certificate, key).context("use --server-tls")?;
         let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
         let (end_point, own_name) = (end_point(shown), first_name(shown));
         let mut config = ServerConfig::builder_with_provider(provider())
-            .with_safe_default_protocol_versions()?
+            .with_protocol_versions(versions)?
             .with_no_client_auth()
             .with_single_cert(chain, key)
             .context("use --server-tls")?;

@@ -223,6 +223,10 @@ impl Context {
             || streaming.zip(electable.ok()).is_some_and(|(standbys, members)| standbys + 1 >= members)
     }
 
+    pub(crate) fn requires_tls_13(&self) -> bool {
+        self.settings().is_ok_and(|it| it.requires_tls_13)
+    }
+
     pub(crate) fn site_archive_timeout(&self) -> Option<Duration> {
         Some(self.settings().ok()?.site.as_ref()?.archive_timeout.as_std())
     }
@@ -251,7 +255,8 @@ impl Context {
     ) -> anyhow::Result<ServerSettings> {
         let wanted = self.settings()?;
         let promise = self.promise.get();
-        let mut user = parse_user_parameters(usable)?;
+        let derived = self.config.derived_parameters(&usable.parameters);
+        let mut user = parse_user_parameters(usable)?.with_derived(derived);
         if let Some(retention) = self.server.retention() {
             user = user.with_retention(retention);
         }
@@ -266,6 +271,7 @@ impl Context {
         );
         protocol.listen_addresses.clone_from(&self.config.pg_listen);
         protocol.tls = Some(self.cluster_config.server_tls());
+        protocol.requires_tls_13 = wanted.requires_tls_13;
         protocol.names = if *names == Names::Unknown { Names::Placeholder } else { names.clone() };
         protocol.timeouts = self.replication_timeouts();
         protocol.passive = self.config.is_passive();

@@ -76,6 +76,7 @@ fn newest_configuration(
         timeouts: context.replication_timeouts(),
         is_fed: context.is_fed(),
         recycles_wal: context.recycles_wal(),
+        requires_tls_13: context.requires_tls_13(),
         site_archive_timeout: context.site_archive_timeout(),
         retention: context.server.retention(),
         logical_mode: logical_slots::wanted_mode(context),

@@ -2,11 +2,13 @@
 //!
 //! The user's settings for the cluster are not flags. They arrive in a ConfigMap.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
 use api::names::{paths, ports};
+use api::parameters::tuning::Memory;
 use clap::Args;
 use ha::MemberName;
 use postgres::failover::outgoing_gate::OutgoingGate;
@@ -47,6 +49,15 @@ pub struct AgentConfig {
     /// This pod's image, if it is being rolled out. The member then checks its collations before it serves.
     #[arg(long, env = api::names::NEW_IMAGE_VARIABLE)]
     pub new_image: Option<String>,
+    /// Whether settings follow the member's size. It is no setting, because it must fit this pod's memory.
+    #[arg(long, env = api::names::TUNED_VARIABLE)]
+    pub tuned: bool,
+    /// The memory from which settings are derived, in bytes.
+    #[arg(long, env = api::names::MEMORY_VARIABLE)]
+    pub memory: Option<u64>,
+    /// The huge pages beside that memory, in bytes.
+    #[arg(long, env = api::names::HUGE_PAGES_VARIABLE, default_value_t = 0)]
+    pub huge_pages: u64,
     /// The directories of this pod.
     #[command(flatten)]
     pub places: Directories,
@@ -117,6 +128,13 @@ impl AgentConfig {
     /// Whether this is a reporting member or a shadow.
     pub fn is_passive(&self) -> bool {
         self.pool_role.is_some_and(api::PoolRole::is_passive)
+    }
+
+    /// The parameters that follow from this pod's memory, unless `written` has them.
+    pub fn derived_parameters(&self, written: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+        let stated = self.memory.filter(|bytes| self.tuned && *bytes > 0);
+        let memory = stated.map(|ordinary| Memory { ordinary, huge_pages: self.huge_pages });
+        memory.into_iter().flat_map(|it| it.parameters_besides(written.keys())).collect()
     }
 
     pub fn layout(&self) -> postgres::Layout {

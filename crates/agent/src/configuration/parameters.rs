@@ -78,6 +78,7 @@ pub(crate) struct LoadedConfiguration {
     pub(crate) timeouts: TimeoutsFor,
     pub(crate) is_fed: bool,
     pub(crate) recycles_wal: bool,
+    pub(crate) requires_tls_13: bool,
     pub(crate) site_archive_timeout: Option<Duration>,
 }
 

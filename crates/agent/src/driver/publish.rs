@@ -62,7 +62,10 @@ impl Driver {
         context.backups.archiving.update_duty(wanted, view, &announcement, &others);
         self.routes.set_notes(&view.member.name, notes, others);
         self.routes.observe_leader(view, decision, now);
-        let has_good_parameters = context.parameters.get().proved.is_some();
+        let parameters = context.parameters.get();
+        let in_use = parameters.accepted.as_ref().unwrap_or(&wanted.postgres);
+        self.reporter.show_derived_parameters(context.config.derived_parameters(&in_use.parameters));
+        let has_good_parameters = parameters.proved.is_some();
         self.reporter.send_warnings(&wanted.cluster.uid, &announcement, has_good_parameters, findings);
         announcement
     }

@@ -72,6 +72,10 @@ impl Reporter {
         self.status.set_image_unchecked(is_pending);
     }
 
+    pub(crate) fn show_derived_parameters(&self, derived: std::collections::BTreeMap<String, String>) {
+        self.status.set_derived_parameters(derived);
+    }
+
     pub(crate) fn show_member(
         &self,
         findings: &Findings,

@@ -11,6 +11,7 @@ use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED, versi
 use postgres::files::off_thread;
 use postgres::server::rejecting_standby::has_locked_login;
 use postgres::server::session::ConnectError;
+use postgres::settings::WalRetention;
 use postgres::wal::SegmentSize;
 use tokio::sync::Notify;
 
@@ -219,14 +220,15 @@ impl LocalServer {
     }
 
     /// Returns the default WAL limits. `None` until the volume size and the segment size are known.
-    pub(crate) fn retention(&self) -> Option<postgres::settings::WalRetention> {
+    pub(crate) fn retention(&self) -> Option<WalRetention> {
         self.retention_with(*self.known_segment_size.get()?)
     }
 
-    pub(crate) fn retention_with(&self, segment: SegmentSize) -> Option<postgres::settings::WalRetention> {
+    pub(crate) fn retention_with(&self, segment: SegmentSize) -> Option<WalRetention> {
         let volume = self.volume.sizes()?;
         let size = self.usable_size(volume.size);
-        Some(postgres::settings::WalRetention::of_volume(size, volume.room, segment))
+        let derive = if self.config.tuned { WalRetention::of_tuned_volume } else { WalRetention::of_volume };
+        Some(derive(size, volume.room, segment))
     }
 
     /// Whether less than a tenth of the volume is left. False while that is unknown.

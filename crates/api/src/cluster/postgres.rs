@@ -26,6 +26,12 @@ pub struct Postgres {
     #[schemars(extend("maxProperties" = parameters::MAX_PARAMETERS))]
     pub parameters: BTreeMap<String, Scalar>,
 
+    /// `auto` derives `shared_buffers`, `effective_cache_size` and `maintenance_work_mem` from each pod's memory
+    /// limit or request, and lets `max_wal_size` follow the volume up to 4 GB instead of 1 GB. `parameters` win.
+    /// Defaults to `none`. A change replaces all pods.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tuning: Option<Tuning>,
+
     /// Libraries that are loaded at the start of the server.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 32), inner(length(min = 1, max = 128), regex(pattern = r"^[A-Za-z0-9_.$/-]+$")))]
@@ -55,6 +61,44 @@ pub struct Postgres {
     /// Where the superuser may log in from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub superuser_login: Option<SuperuserLogin>,
+
+    /// The oldest version of TLS that members and session proxies accept, in quotes. Defaults to `"1.2"`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min_tls_version: Option<TlsVersion>,
+}
+
+impl Postgres {
+    /// Whether members derive settings from their size.
+    pub fn is_tuned(&self) -> bool {
+        self.tuning == Some(Tuning::Auto)
+    }
+
+    /// Whether TLS 1.2 is refused.
+    pub fn requires_tls_13(&self) -> bool {
+        self.min_tls_version == Some(TlsVersion::V1_3)
+    }
+}
+
+/// `auto` derives the memory settings from each pod's memory, and allows more WAL between checkpoints. Defaults to
+/// `none`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Tuning {
+    /// Memory settings have PostgreSQL's defaults.
+    None,
+    /// Settings follow the pod's memory and the volume.
+    Auto,
+}
+
+/// The oldest version of TLS that members and session proxies accept, in quotes. Defaults to `"1.2"`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+pub enum TlsVersion {
+    /// TLS 1.2.
+    #[serde(rename = "1.2")]
+    V1_2,
+    /// TLS 1.3.
+    #[serde(rename = "1.3")]
+    V1_3,
 }
 
 /// A Secret in the cluster's namespace.

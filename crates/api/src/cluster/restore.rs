@@ -9,7 +9,9 @@ use serde::{Deserialize, Serialize};
 #[serde(rename_all = "camelCase")]
 #[x_kube(
     validation = Rule::new("!has(self.optional) || !self.optional || !(has(self.target) || has(self.backup) || has(self.clusterUid) || has(self.cluster))")
-        .message("bootstrap.restore.optional: restores the newest data of this cluster, so it excludes target, backup, clusterUid and cluster; remove them, or remove optional")
+        .message("bootstrap.restore.optional: restores the newest data of this cluster, so it excludes target, backup, clusterUid and cluster; remove them, or remove optional"),
+    validation = Rule::new("!has(self.optional) || !self.optional || !has(self.repositoryAsOf)")
+        .message("bootstrap.restore.optional: restores the newest data of this cluster, so it excludes repositoryAsOf; remove one of them")
 )]
 pub struct Restore {
     /// Restores the newest backups that a cluster of this name and namespace has made in `repository`. If the
@@ -35,6 +37,12 @@ pub struct Restore {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = r"^[A-Za-z0-9-]+$"))]
     pub cluster_uid: Option<String>,
+
+    /// Reads the repository as it was at this time, such as `2026-12-24T15:30:00Z`, so that backups which were
+    /// deleted later can be restored. Needs a bucket that keeps versions.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(schema_with = "crate::schema::repository_time")]
+    pub repository_as_of: Option<MicroTime>,
 
     /// The backup to start from: the name of a PostgresBackup in this namespace, or a name in the repository
     /// such as `20261224-150150F`. Defaults to the last backup before the target.

@@ -106,6 +106,10 @@ pub const REPLACE_VOLUMES: &str = "matriarch.dev/replace-volumes";
 pub const RETIRED: &str = "matriarch.dev/retired";
 /// Annotation on a PostgresCluster, in which `kubectl matriarch stop` keeps `spec.instances` for `start`.
 pub const INSTANCES_BEFORE_STOP: &str = "matriarch.dev/instances-before-stop";
+/// Marks the objects of `kubectl matriarch restore --in-place`. It is a label with the cluster's name on the ConfigMap
+/// that has the progress, and an annotation with the UID of that ConfigMap on the clusters that the command creates.
+/// It is also the finalizer that keeps the deleted PostgresCluster until its volumes are gone.
+pub const IN_PLACE_RESTORE: &str = "matriarch.dev/in-place-restore";
 
 /// With the name of a pool appended, an annotation on a PostgresCluster that holds the delayed standbys of that pool:
 /// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`.

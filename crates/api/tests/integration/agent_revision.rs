@@ -22,6 +22,8 @@ const OF_THE_OPERATOR: &[&str] = &[
     "networkPolicy",
     "update",
     "postgres.superuserLogin: network",
+    "postgres.tuning: none",
+    "postgres.minTlsVersion: 1.2",
     "serviceAccount",
     "backup.restoreDrill.serviceAccount",
     "commonMetadata",

@@ -15,19 +15,6 @@ fn the_checked_in_files_are_the_generated_ones() {
     }
 }
 
-/// The Helm chart's admission policy refuses parameters that the operator owns. So the chart has its own copy
-/// of that list.
-#[test]
-fn the_charts_list_of_owned_parameters_is_the_one_in_the_code() {
-    use api::parameters::{OWNED, OWNED_PREFIXES};
-    let covered = |name: &&str| OWNED_PREFIXES.iter().any(|prefix| name.starts_with(prefix));
-    let names = OWNED.iter().filter(|name| !covered(name)).map(ToString::to_string);
-    let all: Vec<String> = names.chain(OWNED_PREFIXES.iter().map(|prefix| format!("{prefix}*"))).collect();
-    let path = "../../charts/matriarch-operator/files/owned-parameters.txt";
-    let listed = std::fs::read_to_string(path).unwrap_or_default();
-    assert_eq!(listed.lines().collect::<Vec<_>>(), all, "correct {path}");
-}
-
 #[test]
 fn the_definition_is_small() {
     for crd in api::crds() {

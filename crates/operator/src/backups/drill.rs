@@ -9,7 +9,7 @@ mod temporary;
 
 use std::time::Duration;
 
-use api::{PostgresCluster, RestoreDrillStatus, conditions::reasons, names};
+use api::{PostgresCluster, RestoreDrillStatus, conditions::reasons, names, trial_restore};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -104,10 +104,7 @@ async fn create_temporary(
     // The data may need more than `storage.size`, because a smaller size shrinks no volume.
     let of_members = cluster_selector(&cluster.name_any());
     let volumes = calls.list::<PersistentVolumeClaim>(&namespace, &of_members).await?;
-    temporary.spec.storage.size =
-        volumes.iter().filter_map(capacity).fold(cluster.spec.storage.size, Ord::max);
-    // The volumes may be larger than the limit, which the API server would refuse.
-    temporary.spec.storage.auto_grow.take_if(|it| it.limit < temporary.spec.storage.size);
+    trial_restore::fit_volume(&mut temporary, volumes.iter().filter_map(capacity).max().unwrap_or_default());
     match writes::create(calls, &temporary).await {
         Ok(_) => Ok(DrillState::Running),
         // The next reconciliation checks whether the existing cluster of that name belongs to this drill.

@@ -89,6 +89,9 @@ pub fn build(
         });
         secrets.trust_postgres(&bundle);
         secrets.describe_cluster(cluster);
+        if cluster.spec.postgres.requires_tls_13() {
+            secrets.require_tls_13();
+        }
     }
     let [server, client, peer] = &leaves;
     Ok(Certificates {

@@ -59,6 +59,8 @@ pub fn member_settings(
             hba_secret: spec.postgres.hba_secret.as_ref().map(|secret| secret.name.clone()),
             superuser_login: cluster.superuser_login(),
         },
+        requires_tls_13: spec.postgres.requires_tls_13(),
+        stops: spec.instances == 0,
         storage_bytes: Some(cluster.volume_size.as_bytes()),
         report_usage: false,
         extension_images_pending: false,

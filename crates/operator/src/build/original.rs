@@ -12,7 +12,7 @@ use crate::dereference::ObservedCluster;
 
 /// Returns `None` unless the cluster is being restored from a cluster that still exists.
 pub fn describe(observed: &ObservedCluster) -> Option<Original> {
-    if let Some(site) = observed.objects.restore_source.as_deref().filter(|it| it.is_standby_site()) {
+    if let Some(site) = source_of(observed).filter(|it| it.is_standby_site()) {
         return describe_standby_site(site, observed.cluster.spec.bootstrap.restore.as_ref()?);
     }
     let (original, needed) = find_in_any_state(observed)?;
@@ -57,9 +57,15 @@ pub fn find(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)>
     find_in_any_state(observed).filter(|(original, _)| original.spec.instances > 0)
 }
 
+/// A restore of the repository's earlier state cannot get what the original has archived since, so it does not ask.
+fn source_of(observed: &ObservedCluster) -> Option<&PostgresCluster> {
+    let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
+    observed.objects.restore_source.as_deref().filter(|_| restore.repository_as_of.is_none())
+}
+
 fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)> {
     // A standby site has no leader to ask, and its reports are from an earlier directory.
-    let original = observed.objects.restore_source.as_deref().filter(|it| !it.is_standby_site())?;
+    let original = source_of(observed).filter(|it| !it.is_standby_site())?;
     let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
     let directory = &original.status.as_ref()?.backup.as_ref()?.cluster_uid;
     if restore.cluster_uid.as_ref().is_some_and(|wanted| wanted != directory) {

@@ -42,6 +42,7 @@ use crate::{
 pub(super) mod extension_images;
 mod next;
 mod token;
+mod tuning;
 
 /// Time from SIGTERM to SIGKILL. At shutdown, PostgreSQL may have to flush many buffers and archive WAL.
 pub const TERMINATION_GRACE_SECONDS: i64 = 1800;
@@ -74,6 +75,7 @@ pub fn template(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodTemplate
     if let Some(patch) = &cluster.pod_template {
         template.merge_from(patch.clone());
     }
+    tuning::add_to(template.spec.get_or_insert_default(), cluster, pool);
     // The scheduler ignores all spread constraints on a node that lacks one of their labels, such as a zone.
     let affinity = template.spec.get_or_insert_default().affinity.get_or_insert_default();
     affinity.pod_anti_affinity.get_or_insert_with(|| avoid_nodes_of([(100, spread_selector(cluster, pool))]));
@@ -106,6 +108,7 @@ pub fn inputs_hash(cluster: &ValidatedCluster, pool: &ValidatedPool) -> String {
     inputs.extend(pool.role.map(|role| serde_json::json!([pool.id.name(), role])));
     inputs.extend(super::backup::identity_inputs(cluster));
     inputs.extend(spec.postgres.extension_images.iter().map(|entry| serde_json::json!(entry)));
+    inputs.extend(spec.postgres.is_tuned().then(|| "tuned".into()));
     let inputs: String = inputs.iter().map(ToString::to_string).collect();
     digest::short_digest(&inputs)
 }

@@ -10,8 +10,8 @@
 
 use std::collections::BTreeMap;
 
-use api::{PostgresClusterSpec, Resources, Size};
-use k8s_openapi::api::core::v1::Container;
+use api::{PostgresClusterSpec, Resources, Size, names, parameters::tuning::Memory};
+use k8s_openapi::api::core::v1::{Container, ResourceRequirements};
 
 const MIB: u64 = 1 << 20;
 /// The memory that the agent, the supervisor and PostgreSQL use together, with minimal parameters.
@@ -88,7 +88,7 @@ pub fn find_refusal(
     }
     let written = limits.get("memory")?.to_string();
     let limit: Size = written.parse().ok()?;
-    let (needed, how) = surely_used(parameters);
+    let (needed, how) = surely_used(parameters, spec.postgres.is_tuned().then_some(limit));
     (needed > limit.as_bytes()).then(|| {
         format!(
             "resources.limits.memory: {written} is less than PostgreSQL surely takes with these parameters ({how}); write more than {}, or lower {written_in}",
@@ -97,8 +97,21 @@ pub fn find_refusal(
     })
 }
 
-fn surely_used(parameters: &BTreeMap<String, String>) -> (u64, String) {
-    sum(parts(parameters).get(..SURELY_USED).unwrap_or_default())
+/// `tuned_for` is the memory from which the member derives what `parameters` leave open.
+fn surely_used(parameters: &BTreeMap<String, String>, tuned_for: Option<Size>) -> (u64, String) {
+    let mut all = parameters.clone();
+    if let Some(limit) = tuned_for {
+        all.extend(
+            Memory { ordinary: limit.as_bytes(), huge_pages: 0 }.parameters_besides(parameters.keys()),
+        );
+    }
+    sum(parts(&all).get(..SURELY_USED).unwrap_or_default())
+}
+
+/// The bytes of a container's huge pages. PostgreSQL uses pages of one size only, so the largest amount counts.
+pub(crate) fn huge_pages(resources: &ResourceRequirements) -> u64 {
+    let limits = resources.limits.iter().flatten().filter(|(name, _)| name.starts_with("hugepages-"));
+    limits.filter_map(|(_, amount)| amount.0.parse::<Size>().ok()).max().map_or(0, Size::as_bytes)
 }
 
 /// Whether this parameter counts against the limit.
@@ -111,7 +124,8 @@ pub(crate) fn exceeds_limit(parameters: &BTreeMap<String, String>, container: &C
     let limits = container.resources.as_ref().and_then(|it| it.limits.as_ref());
     let limits = limits.filter(|it| !it.keys().any(|name| name.starts_with("hugepages-")));
     let limit = limits.and_then(|it| it.get("memory")?.0.parse::<Size>().ok());
-    limit.is_some_and(|limit| surely_used(parameters).0 > limit.as_bytes())
+    let is_tuned = container.env.iter().flatten().any(|it| it.name == names::TUNED_VARIABLE);
+    limit.is_some_and(|limit| surely_used(parameters, is_tuned.then_some(limit)).0 > limit.as_bytes())
 }
 
 fn template_limits(spec: &PostgresClusterSpec) -> bool {
@@ -189,6 +203,17 @@ mod tests {
         assert!(refused("resources: {limits: {memory: 195Mi}}").is_some());
         let unlikely = "postgres: {parameters: {maintenance_work_mem: 8GB, work_mem: 1GB}}";
         assert_eq!(refused(&format!("resources: {{limits: {{memory: 512Mi}}}}\n{unlikely}")), None);
+    }
+
+    #[test]
+    fn a_tuned_member_is_checked_with_its_derived_values() {
+        let tuned = |limit: &str, parameters: &str| {
+            let postgres = format!("postgres: {{tuning: auto, parameters: {{{parameters}}}}}");
+            refused(&format!("resources: {{limits: {{memory: {limit}}}}}\n{postgres}"))
+        };
+        assert_eq!(tuned("128Mi", ""), None);
+        assert!(tuned("80Mi", "").unwrap().contains("shared_buffers 20Mi"));
+        assert!(tuned("128Mi", "shared_buffers: 128MB").unwrap().contains("shared_buffers 128Mi"));
     }
 
     #[test]

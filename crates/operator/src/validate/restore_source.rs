@@ -32,6 +32,9 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     let refuse = |why| SpecRefusal::RestoreSource { name: name.clone(), why };
     let source = observed.objects.restore_source.as_ref().ok_or_else(|| refuse(MISSING))?;
     let repository = find_repository(source, restore).map_err(refuse)?;
+    if restore.repository_as_of.is_some() && repository.volume.is_some() {
+        return Err(refuse("backs up to a volume, which keeps no versions; remove repositoryAsOf"));
+    }
     let own = &spec.bootstrap.init;
     let its = &source.spec.bootstrap.init;
     if (&own.database, &own.owner) != (&its.database, &its.owner) {

@@ -7,6 +7,8 @@ mod site;
 mod staleness;
 mod text;
 
+use std::collections::BTreeMap;
+
 use anyhow::Result;
 use api::{LastFailover, PoolRole, PostgresCluster};
 use ha::Postgres;
@@ -62,6 +64,8 @@ pub(super) struct Member {
     version: Option<String>,
     volume_used_bytes: Option<u64>,
     volume_size_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    derived_parameters: BTreeMap<String, String>,
 }
 
 #[derive(Serialize)]
@@ -201,6 +205,7 @@ impl Member {
             version: reported.and_then(|it| it.version.as_ref()?.split(' ').next().map(str::to_owned)),
             volume_used_bytes: volume.map(|(used, _)| used),
             volume_size_bytes: volume.map(|(_, size)| size),
+            derived_parameters: report.map(|it| it.status.derived_parameters.clone()).unwrap_or_default(),
             name,
         }
     }

@@ -80,6 +80,7 @@ pub struct Protocol {
     pub cluster_name: String,
     /// `None` only in tests.
     pub tls: Option<ServerTls>,
+    pub requires_tls_13: bool,
     pub timeouts: TimeoutsFor,
     pub wal_level: WalLevel,
     pub slot_failover: Option<SlotFailover>,
@@ -119,6 +120,7 @@ impl Protocol {
             layout,
             cluster_name: cluster_name.into(),
             tls: None,
+            requires_tls_13: false,
             timeouts: TimeoutsFor::Members,
             wal_level: WalLevel::Replica,
             slot_failover: None,
@@ -222,7 +224,8 @@ impl Protocol {
                 lines.push(("ssl_cert_file", path(&tls.certificate)));
                 lines.push(("ssl_key_file", path(&tls.key)));
                 lines.push(("ssl_ca_file", path(&tls.authority)));
-                lines.push(("ssl_min_protocol_version", fixed("TLSv1.2")));
+                let oldest = if self.requires_tls_13 { "TLSv1.3" } else { "TLSv1.2" };
+                lines.push(("ssl_min_protocol_version", fixed(oldest)));
             }
             None => lines.push(("ssl", fixed("off"))),
         }

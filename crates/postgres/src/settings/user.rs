@@ -14,6 +14,7 @@ pub struct UserParameters {
     parameters: BTreeMap<String, String>,
     preload: Vec<String>,
     retention: Option<WalRetention>,
+    derived: BTreeMap<String, String>,
     decodes: bool,
     has_own_file_system: bool,
     images: ExtensionImages,
@@ -73,6 +74,7 @@ impl UserParameters {
             parameters: checked,
             preload,
             retention: None,
+            derived: BTreeMap::new(),
             decodes: false,
             has_own_file_system: false,
             images: ExtensionImages::default(),
@@ -83,6 +85,12 @@ impl UserParameters {
     #[must_use]
     pub fn with_retention(self, retention: WalRetention) -> Self {
         Self { retention: Some(retention), ..self }
+    }
+
+    /// Adds defaults that depend on the member's memory.
+    #[must_use]
+    pub fn with_derived(self, derived: BTreeMap<String, String>) -> Self {
+        Self { derived, ..self }
     }
 
     /// Lets a start after a crash flush the volume with one call, instead of one for each file.
@@ -116,6 +124,7 @@ impl UserParameters {
         if self.has_own_file_system {
             all.insert("recovery_init_sync_method".to_owned(), "syncfs".to_owned());
         }
+        all.extend(self.derived.clone());
         all.extend(self.parameters.clone());
         if !self.preload.is_empty() {
             all.insert("shared_preload_libraries".to_owned(), self.preload.join(","));

@@ -11,6 +11,8 @@ const MIB: u64 = 1 << 20;
 
 /// PostgreSQL's default for `max_wal_size`. A higher value would make crash recovery take longer.
 const MAX_WAL_SIZE_CAP: u64 = 1024 * MIB;
+/// A tuned member accepts a longer crash recovery for fewer checkpoints.
+const TUNED_MAX_WAL_SIZE_CAP: u64 = 4096 * MIB;
 
 /// How much WAL PostgreSQL keeps, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -28,9 +30,18 @@ impl WalRetention {
     /// absent standbys may take a fifth of the volume, but at most half of `room`. `pg_wal` exceeds the sum
     /// of both limits only while checkpoints fall behind the writes.
     pub fn of_volume(size: u64, room: u64, segment: SegmentSize) -> Self {
+        Self::within(MAX_WAL_SIZE_CAP, size, room, segment)
+    }
+
+    /// Like [`Self::of_volume`], for `postgres.tuning: auto`.
+    pub fn of_tuned_volume(size: u64, room: u64, segment: SegmentSize) -> Self {
+        Self::within(TUNED_MAX_WAL_SIZE_CAP, size, room, segment)
+    }
+
+    fn within(cap: u64, size: u64, room: u64, segment: SegmentSize) -> Self {
         // PostgreSQL needs at least two segments to start.
         let least = 2 * segment.bytes();
-        let max_wal_size = (size / 10).min(room / 4).min(MAX_WAL_SIZE_CAP).max(least);
+        let max_wal_size = (size / 10).min(room / 4).min(cap).max(least);
         Self {
             max_wal_size,
             min_wal_size: (max_wal_size / 4).max(least),
@@ -90,6 +101,17 @@ mod tests {
         ] {
             assert_eq!(of(size, size, segment), expected, "{} MiB, segments of {segment} MiB", size / MIB);
         }
+    }
+
+    #[test]
+    fn tuning_raises_only_the_cap() {
+        let segment = SegmentSize::new(4 * MIB).unwrap();
+        let tuned = |size| WalRetention::of_tuned_volume(size, size, segment);
+        assert_eq!(tuned(10 * GIB), WalRetention::of_volume(10 * GIB, 10 * GIB, segment));
+        assert_eq!(
+            tuned(100 * GIB).parameters().map(|(_, value)| value),
+            ["4096MB", "1024MB", "4096MB", "20480MB"]
+        );
     }
 
     #[test]

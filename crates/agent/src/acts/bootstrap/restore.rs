@@ -4,6 +4,7 @@
 //! gate closed. The server becomes the first primary of the new cluster, on a new timeline.
 
 mod dropped_database;
+mod earlier_versions;
 mod end;
 mod fit;
 mod kept_work;
@@ -185,7 +186,7 @@ async fn copy_and_replay(
     let from = RestoredFrom {
         cluster_uid: selected.uid.clone(),
         last_segment,
-        to_target: restore.target.is_some(),
+        to_target: restore.target.is_some() || restore.repository_as_of.is_some(),
         former_major: None,
         took_over: false,
     };
@@ -202,7 +203,9 @@ async fn open_source<'a>(
     directory: &str,
 ) -> anyhow::Result<Source<'a>> {
     let repository = source::repository(wanted)?;
-    let mut source = Source::open(&context.backups, &context.act_progress, repository, directory).await?;
+    let as_of = restore.repository_as_of.as_ref().map(|time| time.0);
+    let mut source =
+        Source::open(&context.backups, &context.act_progress, repository, directory, as_of).await?;
     // Without an archive there is no history to follow, so earlier backups would not help.
     let suffices = |info: &Info| {
         info.last_segment().is_none() || RestorePlan::new(info, restore, Timestamp::now()).is_ok()

@@ -34,6 +34,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let timeouts = context.replication_timeouts();
     let is_fed = context.is_fed();
     let recycles_wal = context.recycles_wal();
+    let requires_tls_13 = context.requires_tls_13();
     let site_archive_timeout = context.site_archive_timeout();
     context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     let session = context.server.session().await?;
@@ -81,6 +82,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
             timeouts,
             is_fed,
             recycles_wal,
+            requires_tls_13,
             site_archive_timeout,
         });
     });

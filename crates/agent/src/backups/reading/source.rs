@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use api::{MemberSettings, Repository};
 use backup::{Info, PgBackRest};
 use ha::{Instant, Timeline};
+use jiff::Timestamp;
 
 use super::lineage::{EarlierDirectory, Lineage, timeline_of};
 use crate::acts::act_progress::ActProgress;
@@ -32,6 +33,7 @@ pub(crate) struct Source<'a> {
     progress: &'a ActProgress,
     spec: &'a Repository,
     cluster: String,
+    as_of: Option<Timestamp>,
     pub(crate) repository: PgBackRest,
     /// The oldest comes first.
     earlier: Vec<EarlierDirectory>,
@@ -59,15 +61,24 @@ impl<'a> Source<'a> {
         progress: &'a ActProgress,
         spec: &'a Repository,
         cluster: &str,
+        as_of: Option<Timestamp>,
     ) -> anyhow::Result<Self> {
-        let repository = open(context, spec, Some(cluster), SUBDIRECTORY).await?;
-        Ok(Self { context, progress, spec, cluster: cluster.to_owned(), repository, earlier: Vec::new() })
+        let repository = open(context, spec, Some(cluster), SUBDIRECTORY).await?.as_of(as_of);
+        Ok(Self {
+            context,
+            progress,
+            spec,
+            cluster: cluster.to_owned(),
+            as_of,
+            repository,
+            earlier: Vec::new(),
+        })
     }
 
     /// Adds the directories from before takeovers, the newest first, until [`Self::info`] `suffices`.
     pub(crate) async fn reach_back(&mut self, suffices: impl Fn(&Info) -> bool) -> anyhow::Result<()> {
         let own = self.repository.info().await?;
-        let root = open(self.context, self.spec, None, SUBDIRECTORY).await?;
+        let root = open(self.context, self.spec, None, SUBDIRECTORY).await?.as_of(self.as_of);
         let mut lineage = Lineage::new(root, &self.cluster);
         while !suffices(&self.with_earlier_backups(own.clone())) {
             let previous = lineage.read_previous().await;

@@ -22,6 +22,23 @@ const FIRST_DELAY: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
+/// How far back a check goes.
+#[derive(Clone, Copy)]
+enum Extent {
+    Window,
+    /// The WAL that a restore of the present needs.
+    LastBackup,
+}
+
+/// Records a gap if the archive lacks a segment that a restore of the present needs.
+pub(super) async fn check_since_last_backup(
+    context: &BackupContext,
+    destination: &Destination,
+    timeline: Timeline,
+) -> anyhow::Result<()> {
+    check(context, destination, timeline, Extent::LastBackup, &mut None).await
+}
+
 /// Never returns.
 pub(crate) async fn keep_checking(
     context: Arc<BackupContext>,
@@ -32,7 +49,7 @@ pub(crate) async fn keep_checking(
     tokio::time::sleep(FIRST_DELAY).await;
     let mut checked_from = None;
     while connected.wait_for(|connected| *connected == Some(true)).await.is_ok() {
-        let checked = check(&context, &destination, timeline, &mut checked_from).await;
+        let checked = check(&context, &destination, timeline, Extent::Window, &mut checked_from).await;
         checked_from = checked_from.filter(|_| checked.is_err());
         if let Err(error) = &checked {
             let (repository, error) = (destination.name(), format!("{error:#}"));
@@ -47,12 +64,13 @@ async fn check(
     context: &BackupContext,
     destination: &Destination,
     timeline: Timeline,
+    extent: Extent,
     checked_from: &mut Option<u64>,
 ) -> anyhow::Result<()> {
     let repository = repository::open_own(context, destination, "check", None).await?;
     let (info, wal) = (repository.info().await?, OwnWal::load(&context.server, timeline).await?);
     let last = destination.state().last_segment.as_deref().and_then(|last| wal.number(last));
-    let Some((first, last)) = first_needed(&info, &wal).zip(last) else { return Ok(()) };
+    let Some((first, last)) = first_needed(&info, &wal, extent).zip(last) else { return Ok(()) };
     let mut listed = BTreeSet::new();
     // Only the newest gap matters, because the window begins after it.
     for number in (first..=checked_from.unwrap_or(last)).rev() {
@@ -62,7 +80,7 @@ async fn check(
         }
         if !listed.contains(&segment) {
             // The segment may have expired meanwhile.
-            if first_needed(&repository.info().await?, &wal).is_some_and(|first| first <= number) {
+            if first_needed(&repository.info().await?, &wal, extent).is_some_and(|first| first <= number) {
                 gaps::record(&context.archiving, destination, &segment, GapCause::Unavailable).await;
             }
             break;
@@ -72,7 +90,11 @@ async fn check(
     Ok(())
 }
 
-fn first_needed(info: &Info, wal: &OwnWal) -> Option<u64> {
-    let first = gaps::window_start(info, wal)?.archive.start.as_deref()?;
+fn first_needed(info: &Info, wal: &OwnWal, extent: Extent) -> Option<u64> {
+    let backup = match extent {
+        Extent::Window => gaps::window_start(info, wal),
+        Extent::LastBackup => gaps::usable_backups(info, wal).next_back(),
+    };
+    let first = backup?.archive.start.as_deref()?;
     wal.size.parse_file_name(first).map(|(_, number)| number)
 }

@@ -21,7 +21,7 @@ use kubernetes::FieldManager;
 use postgres::command::controldata::ClusterState;
 use tokio::time::timeout;
 
-use super::{gaps, wal_push};
+use super::{completeness, gaps, wal_push};
 use crate::backups::BackupContext;
 use crate::backups::archive_state::destination::Destination;
 use crate::backups::archive_state::duty::Duty;
@@ -124,6 +124,20 @@ impl FinalPush {
                 repository,
                 error,
                 "the last WAL could not be archived, so only the volume has it"
+            );
+            return false;
+        }
+        // The volumes of a stopped cluster may be deleted on the word of this report, and a file may have been
+        // removed since the daily check. Each listing has its own time limit.
+        if context.cluster_config.settings().is_ok_and(|settings| settings.stops)
+            && let Err(error) =
+                Box::pin(completeness::check_since_last_backup(context, destination, self.timeline)).await
+        {
+            let error = format!("{error:#}");
+            tracing::warn!(
+                repository = destination.name(),
+                error,
+                "the archive could not be checked for gaps"
             );
             return false;
         }

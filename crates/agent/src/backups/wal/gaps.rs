@@ -119,8 +119,16 @@ pub(crate) fn is_recoverable(backup: &BackupInfo, info: &Info, wal: &OwnWal) -> 
 
 /// The backup with which the restorable window begins: the oldest intact one that no closed gap follows.
 pub(crate) fn window_start<'a>(info: &'a Info, wal: &OwnWal) -> Option<&'a BackupInfo> {
-    let mut backups = info.backups_after_last_gap().iter();
-    backups.find(|backup| backup.error != Some(true) && is_recoverable(backup, info, wal))
+    usable_backups(info, wal).next()
+}
+
+/// The intact backups that no closed gap follows, the oldest first.
+pub(super) fn usable_backups<'a>(
+    info: &'a Info,
+    wal: &OwnWal,
+) -> impl DoubleEndedIterator<Item = &'a BackupInfo> {
+    let backups = info.backups_after_last_gap().iter();
+    backups.filter(move |backup| backup.error != Some(true) && is_recoverable(backup, info, wal))
 }
 
 /// Keeps only the latest gap of a repository, because a backup that closes it also closes all earlier gaps.

@@ -1,6 +1,6 @@
 //! Keeps the driver's latest *view* of the cluster and its recent decisions, for `/status` and `/readyz`.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -42,6 +42,7 @@ struct ShownState {
     problem: Option<(String, api::ProblemCode)>,
     identity_refused: bool,
     is_image_unchecked: bool,
+    derived_parameters: BTreeMap<String, String>,
     user_metrics: Arc<str>,
 }
 
@@ -96,6 +97,10 @@ impl StatusHandle {
     /// A roll-out must not go on before the collations of its image have passed.
     pub fn set_image_unchecked(&self, is_unchecked: bool) {
         self.lock().is_image_unchecked = is_unchecked;
+    }
+
+    pub fn set_derived_parameters(&self, derived: BTreeMap<String, String>) {
+        self.lock().derived_parameters = derived;
     }
 
     pub fn set_findings(&self, findings: &Findings) {
@@ -181,6 +186,7 @@ impl StatusHandle {
             problem,
             problem_code,
             progress: shown.progress.clone(),
+            derived_parameters: shown.derived_parameters.clone(),
             view: serde_json::to_value(view).unwrap_or_default(),
             view_age_millis: shown.view.as_ref().map(|(at, _)| millis(now.since(*at))),
             peer_silence_millis: view.map(|view| {

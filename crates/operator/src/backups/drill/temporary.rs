@@ -1,20 +1,8 @@
 //! Builds the temporary cluster of a restore drill. A drill is a trial restore of the backups of another
-//! cluster, the *original*. The temporary cluster has one member, and its spec copies only the fields that a
-//! restore needs. It must not be able to affect the original, the original's clients or other databases.
+//! cluster, the *original*.
 
-use std::collections::BTreeMap;
-
-use api::{
-    Backup, Bootstrap, DeletionPolicy, Init, Postgres, PostgresCluster, PostgresClusterSpec, Restore,
-    Scheduling, SuperuserLogin,
-    names::{self, labels},
-};
-use k8s_openapi::{
-    api::core::v1::{Affinity, PodAffinityTerm, PodAntiAffinity, WeightedPodAffinityTerm},
-    apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
-};
+use api::{PostgresCluster, Restore, trial_restore::temporary_cluster};
 use kube::ResourceExt as _;
-use serde_json::{Value, json};
 
 use crate::{dereference::choices::Choices, ownership::owner_reference};
 
@@ -25,128 +13,27 @@ pub(super) fn belongs_to(temporary: &PostgresCluster, cluster: &PostgresCluster)
 
 /// Returns `None` until the status of `cluster` says where its backups are.
 pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<PostgresCluster> {
-    let (name, spec) = (cluster.name_any(), &cluster.spec);
+    let spec = &cluster.spec;
     let backup = spec.backup.as_ref()?;
-    let repository = backup.drilled()?;
-    let drill = backup.restore_drill.as_ref()?;
     let restore = Restore {
-        repository: Some(repository.name.clone()),
+        repository: Some(backup.drilled()?.name.clone()),
         cluster_uid: Some(cluster.status.as_ref()?.backup.as_ref()?.cluster_uid.clone()),
-        // Unlike a restore, a drill shares its nodes with the original.
-        processes: Some(backup.processes.unwrap_or(2)),
-        checks: drill.sql.clone(),
-        // The names are those of the original, which may have dropped its first database.
-        allow_missing_database: true,
+        checks: backup.restore_drill.as_ref()?.sql.clone(),
         ..Restore::default()
     };
-    // Velero drops owner references, so a restored temporary cluster would stay and block all later drills.
-    let mut common_metadata = spec.common_metadata.clone();
-    common_metadata.labels.insert("velero.io/exclude-from-backup".to_owned(), "true".to_owned());
-    let least = json!({"storage": &spec.storage});
-    let spec = PostgresClusterSpec {
-        version: Some(choices.version),
-        image: choices.image_despite(spec).or(spec.image.as_ref()).or(choices.image.as_ref()).cloned(),
-        image_pull_policy: spec.image_pull_policy,
-        instances: 1,
-        postgres: postgres(&spec.postgres),
-        resources: spec.resources.clone(),
-        scheduling: Some(scheduling(&name, spec.scheduling.clone().unwrap_or_default())),
-        security_context: spec.security_context.clone(),
-        service_account: drill.service_account.clone().or_else(|| spec.service_account.clone()),
-        common_metadata,
-        network_policy: spec.network_policy,
-        bootstrap: Bootstrap {
-            init: Init { sql: Vec::new(), ..spec.bootstrap.init.clone() },
-            restore: Some(restore),
-            import: None,
-        },
-        backup: Some(Backup { repositories: vec![repository.for_reader(&name)], ..Backup::default() }),
-        pod_template: spec.pod_template.as_ref().and_then(pod_template),
-        deletion_policy: DeletionPolicy::Delete,
-        // Deserializing a minimal spec gives all other fields their defaults.
-        ..serde_json::from_value(least).ok()?
-    };
-    let mut metadata = ObjectMeta {
-        name: Some(names::restore_drill(&name)),
-        namespace: cluster.namespace(),
-        labels: Some([(labels::MANAGED_BY_KEY.to_owned(), api::MANAGED_BY.to_owned())].into()),
-        owner_references: Some(vec![owner_reference(cluster)?]),
-        ..ObjectMeta::default()
-    };
-    spec.common_metadata.add_to(&mut metadata);
-    Some(PostgresCluster { metadata, spec, status: None })
-}
-
-fn postgres(original: &Postgres) -> Postgres {
-    const WORKERS: &str = "max_worker_processes";
-    let mut parameters = original.parameters.clone();
-    parameters.retain(|name, _| !name.eq_ignore_ascii_case(WORKERS));
-    // Disable background workers. Otherwise restored logical replication subscriptions would consume changes
-    // that are meant for the original, and extensions would run their jobs a second time.
-    parameters.insert(WORKERS.to_owned(), "0".into());
-    Postgres {
-        parameters,
-        shared_preload_libraries: original.shared_preload_libraries.clone(),
-        extension_images: original.extension_images.clone(),
-        // Reject all network logins. The restored roles have the same passwords as in the original, but the
-        // original's `pg_hba.conf` restrictions are not copied. The drill's SQL checks use the Unix socket.
-        hba: vec!["host all all all reject".to_owned()],
-        hba_secret: None,
-        superuser_login: Some(SuperuserLogin::Local),
-    }
-}
-
-/// The drill's pod runs on the same kind of nodes as the original cluster. It prefers a node without a member
-/// of that cluster. The pod has no priority class, so it preempts no other pod.
-fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
-    let members = LabelSelector {
-        match_labels: Some([(labels::CLUSTER.to_owned(), original.to_owned())].into()),
-        ..LabelSelector::default()
-    };
-    let apart = WeightedPodAffinityTerm {
-        weight: 100,
-        pod_affinity_term: PodAffinityTerm {
-            label_selector: Some(members),
-            topology_key: "kubernetes.io/hostname".to_owned(),
-            ..PodAffinityTerm::default()
-        },
-    };
-    Scheduling {
-        affinity: Some(Affinity {
-            // Copy only the node affinity, because the user's pod affinities refer to the original's members.
-            node_affinity: wanted.affinity.and_then(|affinity| affinity.node_affinity),
-            pod_anti_affinity: Some(PodAntiAffinity {
-                preferred_during_scheduling_ignored_during_execution: Some(vec![apart]),
-                ..PodAntiAffinity::default()
-            }),
-            ..Affinity::default()
-        }),
-        node_selector: wanted.node_selector,
-        tolerations: wanted.tolerations,
-        topology_spread_constraints: None,
-        priority_class_name: None,
-    }
-}
-
-/// Returns the user's pod template without the fields in `DROPPED`, and without labels, annotations and
-/// sidecars. Those three could make other programs treat the drill's pod as a member of the original.
-fn pod_template(template: &Value) -> Option<Value> {
-    const DROPPED: [&str; 4] = ["affinity", "topologySpreadConstraints", "priorityClassName", "priority"];
-    let mut spec: BTreeMap<String, Value> = serde_json::from_value(template.get("spec")?.clone()).ok()?;
-    spec.retain(|field, _| !DROPPED.contains(&field.as_str()));
-    let text =
-        |container: &Value, field: &str| container.get(field).and_then(Value::as_str).map(str::to_owned);
-    if let Some(Value::Array(containers)) = spec.get_mut("containers") {
-        containers.retain(|container| text(container, "name").as_deref() == Some(names::CONTAINER));
-    }
-    if let Some(Value::Array(containers)) = spec.get_mut("initContainers") {
-        containers.retain(|container| text(container, "restartPolicy").as_deref() != Some("Always"));
-    }
-    Some(json!({"spec": spec}))
+    let mut temporary = temporary_cluster(cluster, restore)?;
+    temporary.spec.version = Some(choices.version);
+    temporary.spec.image =
+        choices.image_despite(spec).or(spec.image.as_ref()).or(choices.image.as_ref()).cloned();
+    temporary.metadata.owner_references = Some(vec![owner_reference(cluster)?]);
+    Some(temporary)
 }
 
 #[cfg(test)]
 mod tests {
+    use api::{DeletionPolicy, PostgresClusterSpec};
+    use serde_json::json;
+
     use super::*;
 
     fn original() -> PostgresCluster {

@@ -36,6 +36,13 @@ impl ProxyCertificates {
         }
     }
 
+    /// The Secrets carry this setting, because proxies read them again while they run. A flag would replace them.
+    pub(super) fn require_tls_13(&mut self) {
+        for secret in [&mut self.client, &mut self.sidecar] {
+            secret.data.get_or_insert_default().extend(bytes([(pki::MIN_TLS_VERSION_KEY, "1.3".to_owned())]));
+        }
+    }
+
     /// Adds the values of the flags that tell a side-car which cluster it serves.
     pub(super) fn describe_cluster(&mut self, cluster: &ValidatedCluster) {
         let (members, member_host) = crate::build::proxy::members_and_host(cluster);

@@ -39,6 +39,7 @@ pub(super) fn of_one(overview: &Overview) -> String {
         plain(&format!("{at}, {from} to {}{duration}{}: {}", last.to, lost.unwrap_or_default(), last.reason))
     });
     lines.push(format!("\nLast failover   {failover}"));
+    lines.extend(tuning_lines(&overview.members));
     if overview.site.as_ref().is_some_and(SiteOverview::is_standby) {
         lines.push("Restorable      see the active site, which makes the backups".to_owned());
         return lines.join("\n");
@@ -60,6 +61,17 @@ pub(super) fn of_one(overview: &Overview) -> String {
         lines.push(plain(&format!("Restorable      {window} from {}; {last}", repository.name)));
     }
     lines.join("\n")
+}
+
+/// Neighbouring members with the same values share a line.
+fn tuning_lines(members: &[Member]) -> impl Iterator<Item = String> {
+    let groups = members.chunk_by(|one, next| one.derived_parameters == next.derived_parameters);
+    groups.filter_map(|group| {
+        let derived = Some(&group.first()?.derived_parameters).filter(|it| !it.is_empty())?;
+        let names: Vec<&str> = group.iter().map(|member| member.name.as_str()).collect();
+        let values: Vec<String> = derived.iter().map(|(name, value)| format!("{name} {value}")).collect();
+        Some(plain(&format!("Tuning          {}: {}", names.join(", "), values.join(", "))))
+    })
 }
 
 pub(super) fn of_several(all: &[Overview]) -> String {

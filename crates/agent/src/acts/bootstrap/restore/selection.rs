@@ -7,6 +7,7 @@ use api::{MemberSettings, Origin, Repository, Restore};
 use backup::PgBackRest;
 use ha::Timeline;
 
+use super::earlier_versions;
 use crate::acts::context::Context;
 use crate::backups::open;
 use crate::backups::reading::chain::{self, Choice, Doubt};
@@ -33,13 +34,18 @@ pub(super) async fn select(
 ) -> anyhow::Result<Option<Selection>> {
     let spec = source::repository(wanted)?;
     let owner = Owner { namespace: &wanted.cluster.namespace, cluster: &wanted.cluster.name };
-    let parent = open(&context.backups, spec, None, SUBDIRECTORY).await?;
+    let as_of = restore.repository_as_of.as_ref().map(|time| time.0);
+    let parent = open(&context.backups, spec, None, SUBDIRECTORY).await?.as_of(as_of);
     if restore.optional {
         return select_from_chain(&parent, spec, owner, wanted.origin()).await;
     }
+    let named = match as_of {
+        Some(time) => Some(earlier_versions::find_directory(&parent, restore, owner, time).await?),
+        None => restore.cluster_uid.clone(),
+    };
     // List the parent directory only if the directory of `cluster_uid` is empty, because the
     // credentials may not allow listing the parent.
-    if let Some(uid) = &restore.cluster_uid
+    if let Some(uid) = &named
         && !parent.below(uid).list().await?.is_empty()
     {
         // A user who names a timeline from before a takeover wants the commits that were abandoned on it.
