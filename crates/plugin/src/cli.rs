@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::{Arg, Args, Parser, Subcommand, ValueEnum};
+use clap::{Arg, ArgGroup, Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
 
 use crate::moment;
@@ -85,7 +85,7 @@ pub(crate) enum Command {
     Backup(Backup),
     /// List the backups.
     Backups(Show),
-    /// Restore the backups into a new cluster.
+    /// Restore the backups into a new cluster, or take this one back in time.
     #[command(arg = as_user_in_restore())]
     Restore(Restore),
     /// Hold the shadows of a pool, let them replay up to a time, or let them follow again.
@@ -339,22 +339,51 @@ pub(crate) struct Backup {
 }
 
 #[derive(Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+#[command(group = ArgGroup::new("destination").required(true).args(["copy", "in_place"]))]
+#[command(group = ArgGroup::new("target").args(["to", "to_lsn", "cancel"]))]
 pub(crate) struct Restore {
     /// Keep the commits up to this time, such as "2026-12-24 16:30:00+01" or "10 minutes ago". Without it,
-    /// everything is restored.
-    #[arg(long, value_name = "TIME", value_parser = moment::parse_past)]
-    pub(crate) to: Option<Timestamp>,
+    /// --as restores everything.
+    #[arg(long, value_name = "TIME", value_parser = moment::parse_written)]
+    pub(crate) to: Option<moment::WrittenTime>,
     /// The name of the new cluster.
     #[arg(long = "as", value_name = "NAME")]
-    pub(crate) copy: String,
+    pub(crate) copy: Option<String>,
+    /// Replace the cluster's own data. It keeps its name, Services and passwords. After an interruption, repeat the
+    /// command.
+    #[arg(long, requires = "target", conflicts_with_all = ["dry_run", "no_wait"])]
+    in_place: bool,
     /// The repository. Defaults to the first one.
     #[arg(long)]
     pub(crate) repository: Option<String>,
     /// Print the manifest, and create nothing.
     #[arg(long)]
     pub(crate) dry_run: bool,
+    /// With --in-place: do not prove the target in a temporary cluster first.
+    #[arg(long, conflicts_with_all = ["copy", "from_directory"])]
+    pub(crate) no_rehearsal: bool,
+    /// With --in-place: Flux or Argo CD manages the cluster, and you have suspended it.
+    #[arg(long, conflicts_with = "copy")]
+    pub(crate) gitops_suspended: bool,
+    /// With --in-place: restore this directory of the repository, such as that from before an earlier restore.
+    #[arg(long, value_name = "UID", conflicts_with = "copy")]
+    pub(crate) from_directory: Option<String>,
+    /// With --from-directory: keep the WAL up to this position.
+    #[arg(long, value_name = "LSN", value_parser = parse_lsn, requires = "from_directory", conflicts_with = "copy")]
+    pub(crate) to_lsn: Option<String>,
+    /// With --in-place: end the restore that is under way, and keep the present data if that is still possible.
+    #[arg(long, conflicts_with = "copy")]
+    pub(crate) cancel: bool,
+    /// Do not ask for confirmation.
+    #[arg(short, long)]
+    pub(crate) yes: bool,
     #[command(flatten)]
     pub(crate) operation: Operation,
+}
+
+fn parse_lsn(text: &str) -> Result<String, &'static str> {
+    text.parse::<ha::Lsn>().map(|lsn| lsn.to_string()).map_err(|_| "write a position such as 0/5000060")
 }
 
 #[derive(Args)]
@@ -432,7 +461,28 @@ mod tests {
         ] {
             let cli = Cli::try_parse_from(line.split(' ')).unwrap();
             assert_eq!(cli.connection.as_user.as_deref(), user, "{line}");
-            assert!(matches!(cli.command, Command::Restore(it) if it.copy == "copy"));
+            assert!(matches!(cli.command, Command::Restore(it) if it.copy.as_deref() == Some("copy")));
+        }
+    }
+
+    #[test]
+    fn a_restore_in_place_needs_a_target_that_can_be_checked() {
+        for (flags, is_valid) in [
+            ("--in-place --to 2026-01-01T00:00:00Z --no-rehearsal", true),
+            ("--in-place --from-directory a --to-lsn 0/1", true),
+            ("--in-place --cancel", true),
+            ("--to 2026-01-01T00:00:00Z", false),
+            ("--in-place", false),
+            ("--in-place --as copy --to 2026-01-01T00:00:00Z", false),
+            ("--in-place --to 2026-01-01T00:00:00Z --dry-run", false),
+            ("--in-place --to-lsn 0/1", false),
+            ("--in-place --from-directory a --to-lsn 0/1 --no-rehearsal", false),
+        ] {
+            assert_eq!(
+                Cli::try_parse_from(format!("x restore {flags}").split(' ')).is_ok(),
+                is_valid,
+                "{flags}"
+            );
         }
     }
 

@@ -31,7 +31,7 @@ pub(crate) async fn run_command(cli: Cli) -> Result<Outcome> {
         Command::DivergedWal(arguments) => diverged_wal::show_or_discard(connection, &arguments).await,
         Command::Backup(arguments) => backup::make(connection, &arguments).await,
         Command::Backups(arguments) => show::backups::print(connection, &arguments).await,
-        Command::Restore(arguments) => restore::create_copy(connection, &arguments).await,
+        Command::Restore(arguments) => Box::pin(restore::run(connection, &arguments)).await,
         Command::Shadow(arguments) => shadow::set_replay(connection, &arguments).await,
         Command::Logs(arguments) => show::logs::print(connection, &arguments).await,
         Command::Top(arguments) => show::top::show(connection, &arguments).await,

@@ -145,6 +145,14 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
+    pub(crate) fn new(client: Client, object: PostgresCluster) -> Self {
+        Self { client, object }
+    }
+
+    pub(crate) fn client(&self) -> Client {
+        self.client.clone()
+    }
+
     pub(crate) fn name(&self) -> String {
         self.object.name_any()
     }

@@ -12,6 +12,17 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration> {
     Ok(duration.context("write a duration with its unit, such as 90s, 10m or 2h")?.unsigned_abs())
 }
 
+/// A time in the past, with the text from which it was read.
+#[derive(Clone, Debug)]
+pub(crate) struct WrittenTime {
+    pub(crate) text: String,
+    pub(crate) time: Timestamp,
+}
+
+pub(crate) fn parse_written(text: &str) -> Result<WrittenTime> {
+    Ok(WrittenTime { text: text.trim().to_owned(), time: parse_past(text)? })
+}
+
 pub(crate) fn parse_past(text: &str) -> Result<Timestamp> {
     parse_before(text.trim(), Timestamp::now())
 }

@@ -4,6 +4,7 @@ pub(crate) mod backup;
 pub(crate) mod diverged_wal;
 mod follow;
 mod import;
+mod in_place;
 mod refusals;
 pub(crate) mod requests;
 pub(crate) mod restore;

@@ -26,6 +26,11 @@ pub(crate) enum CallError {
 }
 
 impl CallError {
+    /// Whether the object exists already, or has changed since it was read.
+    pub(crate) fn is_conflict(&self) -> bool {
+        matches!(self, Self::Refused(_, status) if status.code == 409)
+    }
+
     /// Whether the API server has refused the call, so that it took no effect and repeating it is no use.
     pub(crate) fn is_definite(&self) -> bool {
         match self {

@@ -65,9 +65,13 @@ pub(crate) fn bytes(count: u64) -> String {
     indicatif::BinaryBytes(count).to_string()
 }
 
+pub(crate) fn can_ask() -> bool {
+    std::io::stdin().is_terminal()
+}
+
 /// Makes the user type `word` before something is destroyed.
 pub(crate) fn confirm(warning: &str, word: &str) -> Result<()> {
-    ensure!(std::io::stdin().is_terminal(), "{warning} There is no terminal to ask on; pass --yes to go on");
+    ensure!(can_ask(), "{warning} There is no terminal to ask on; pass --yes to go on");
     note(warning);
     write!(std::io::stderr(), "Type {word} to go on: ")?;
     let mut answer = String::new();

@@ -1,6 +1,6 @@
 //! Runs a program in a member's container, and collects what it prints.
 
-use anyhow::{Context as _, Result};
+use anyhow::{Context as _, Result, ensure};
 use api::names;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::AttachParams;
@@ -8,6 +8,19 @@ use tokio::io::{AsyncRead, AsyncReadExt as _};
 
 use crate::connection::Cluster;
 use crate::rights::Right;
+
+/// The session is the superuser's, so nothing that a database's owner can set or create may affect it.
+const CONNINFO: &str = "user=postgres dbname=postgres application_name=kubectl-matriarch client_encoding=UTF8 \
+    options='-c search_path=pg_catalog,pg_temp -c statement_timeout=3s -c default_transaction_read_only=on'";
+
+/// Returns what psql prints for a query that only reads.
+pub(crate) async fn query(cluster: &Cluster, pod: &str, query: &str) -> Result<String> {
+    let command =
+        ["psql", "--no-psqlrc", "--tuples-only", "--no-align", "--dbname", CONNINFO, "--command", query];
+    let (output, errors) = run_in_pod(cluster, pod, &command).await?;
+    ensure!(!output.trim().is_empty(), "psql has failed on {pod}: {}", errors.trim());
+    Ok(output)
+}
 
 /// Returns standard output and standard error.
 pub(crate) async fn run_in_pod(cluster: &Cluster, pod: &str, command: &[&str]) -> Result<(String, String)> {

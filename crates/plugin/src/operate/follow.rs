@@ -86,6 +86,17 @@ pub(super) async fn follow(
     waiting: Waiting,
     check: impl AsyncFnMut() -> Result<Progress>,
 ) -> Result<Outcome> {
+    let if_left = format!("{what} is not cancelled, and `kubectl matriarch status` shows how it goes on");
+    follow_or_advise(what, &if_left, waiting, check).await
+}
+
+/// Like [`follow`]. `if_left` says what becomes of the operation if the plugin stops waiting.
+pub(super) async fn follow_or_advise(
+    what: &str,
+    if_left: &str,
+    waiting: Waiting,
+    check: impl AsyncFnMut() -> Result<Progress>,
+) -> Result<Outcome> {
     if waiting.no_wait {
         terminal::print(&format!("{what} is requested"))?;
         return Ok(Outcome::Success);
@@ -102,9 +113,7 @@ pub(super) async fn follow(
         End::Over(Outcome::Failed, text) => anyhow::bail!("{what}: {text}"),
         End::Over(outcome, text) => terminal::print(&terminal::plain(&text)).map(|()| outcome),
         End::Left(outcome, why) => {
-            terminal::note(&format!(
-                "{why}; {what} is not cancelled, and `kubectl matriarch status` shows how it goes on"
-            ));
+            terminal::note(&format!("{why}; {if_left}"));
             Ok(outcome)
         }
     }

@@ -1,4 +1,4 @@
-//! `restore`: creates a second cluster from the backups of the first, with a copy of its spec.
+//! `restore --as`: creates a second cluster from the backups of the first, with a copy of its spec.
 
 use anyhow::{Result, ensure};
 use api::conditions::{reasons, types};
@@ -11,7 +11,7 @@ use kube::api::{ListParams, PostParams};
 use serde_json::{Map, Value, json};
 
 use super::follow::{Progress, follow};
-use super::{backup, stop, upgrade};
+use super::{backup, in_place, stop, upgrade};
 use crate::connection::{Cluster, Connection};
 use crate::outcome::Outcome;
 use crate::rights::Right;
@@ -35,22 +35,26 @@ const LEFT_OUT: [&str; 13] = [
     "/podTemplate/metadata/labels",
 ];
 
-pub(crate) async fn create_copy(connection: &Connection, arguments: &cli::Restore) -> Result<Outcome> {
+pub(crate) async fn run(connection: &Connection, arguments: &cli::Restore) -> Result<Outcome> {
+    match &arguments.copy {
+        Some(name) => create_copy(connection, arguments, name).await,
+        None => Box::pin(in_place::restore(connection, arguments)).await,
+    }
+}
+
+async fn create_copy(connection: &Connection, arguments: &cli::Restore, name: &str) -> Result<Outcome> {
     let original = connection.cluster(&arguments.operation.cluster).await?;
     backup::ensure_repository(&original.object, arguments.repository.as_deref())?;
-    ensure!(
-        arguments.copy != original.name(),
-        "--as must name a new cluster; to keep the name, see docs/go-back-in-time.md"
-    );
-    ensure_no_volumes(&original, &arguments.copy).await?;
+    ensure!(name != original.name(), "--as must name a new cluster; to keep the name, use --in-place");
+    ensure_no_volumes(&original, name).await?;
     let clusters = original.untyped_api();
     let mut spec =
         Right("get postgresclusters").call(clusters.get(&original.name())).await?.data["spec"].take();
     if upgrade::pending_target(&original.object).is_some() && original.object.spec.image.is_some() {
         spec["image"] = json!(upgrade::former_image(&original).await?);
     }
-    let manifest =
-        manifest(&original.object, spec, &arguments.copy, arguments.to, arguments.repository.as_deref());
+    let time = arguments.to.as_ref().map(|to| to.time);
+    let manifest = manifest(&original.object, spec, name, time, arguments.repository.as_deref());
     if arguments.dry_run {
         terminal::print(serde_yaml::to_string(&manifest)?.trim_end())?;
         return Ok(Outcome::Success);
@@ -59,8 +63,8 @@ pub(crate) async fn create_copy(connection: &Connection, arguments: &cli::Restor
     let created =
         Right("create postgresclusters").write(clusters.create(&PostParams::default(), &manifest)).await?;
     let copy = original.beside(created.try_parse()?);
-    let what = format!("the restore into {}", arguments.copy);
-    follow(&what, arguments.operation.waiting, async || Ok(progress(&copy.reread().await?))).await
+    let what = format!("the restore into {name}");
+    follow(&what, arguments.operation.waiting, async || Ok(progress_of_copy(&copy.reread().await?))).await
 }
 
 /// The copy would take over the volumes of an earlier cluster of its name, and its deletion could destroy them.
@@ -112,7 +116,7 @@ fn manifest(
     })
 }
 
-fn progress(copy: &PostgresCluster) -> Progress {
+fn progress_of_copy(copy: &PostgresCluster) -> Progress {
     let name = copy.name_any();
     let effect = match copy.spec.deletion_policy {
         DeletionPolicy::Delete => {
@@ -120,9 +124,13 @@ fn progress(copy: &PostgresCluster) -> Progress {
         }
         DeletionPolicy::Retain => "keeps its volumes",
     };
-    let stays = |why: &str| {
-        Progress::Failed(format!("{why}; {name} stays, so correct it or delete it, which {effect}"))
-    };
+    progress(copy, |why| format!("{why}; {name} stays, so correct it or delete it, which {effect}"))
+}
+
+/// How far a new cluster has come with its restore. `advise` adds to the cause of a failure what the user can do.
+pub(super) fn progress(copy: &PostgresCluster, advise: impl Fn(&str) -> String) -> Progress {
+    let name = copy.name_any();
+    let stays = |why: &str| Progress::Failed(advise(why));
     match Progress::of_obstacle(copy) {
         Some(Progress::Failed(why)) => return stays(&why),
         Some(obstacle) => return obstacle,
@@ -180,7 +188,7 @@ mod tests {
         let with = |type_: &str, status: &str| {
             let condition = |type_: &str, status: &str| json!({"type": type_, "status": status, "reason": "", "message": "", "lastTransitionTime": "2026-12-24T15:30:00Z"});
             let conditions = [condition("Ready", "True"), condition(type_, status)];
-            progress(&members::example(
+            progress_of_copy(&members::example(
                 json!({}),
                 &json!({"observedGeneration": 1, "conditions": conditions}),
             ))

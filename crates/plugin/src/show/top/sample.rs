@@ -2,17 +2,14 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result};
 use serde::{Deserialize, Serialize};
 
-use crate::access::exec::run_in_pod;
+use crate::access::exec::query;
 use crate::access::target;
 use crate::connection::Cluster;
 
 const QUERY: &str = include_str!("activity.sql");
-/// The session is the superuser's, so nothing that a database's owner can set or create may affect it.
-const CONNINFO: &str = "user=postgres dbname=postgres application_name=kubectl-matriarch client_encoding=UTF8 \
-    options='-c search_path=pg_catalog,pg_temp -c statement_timeout=3s -c default_transaction_read_only=on'";
 const TIMEOUT: Duration = Duration::from_secs(6);
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -52,7 +49,7 @@ pub(super) struct Transaction {
 impl Sample {
     pub(super) async fn take(cluster: &Cluster, before: Option<&Self>) -> Result<Self> {
         let leader = target::find(cluster, &target::Destination::Leader, None).await?.pod;
-        let output = tokio::time::timeout(TIMEOUT, query(cluster, &leader)).await;
+        let output = tokio::time::timeout(TIMEOUT, query(cluster, &leader, QUERY)).await;
         let output =
             output.ok().with_context(|| format!("{leader} has not answered within {TIMEOUT:?}"))??;
         let sample =
@@ -65,14 +62,6 @@ impl Sample {
             self.leader == before.leader && self.commits >= before.commits && self.seconds > before.seconds;
         is_comparable.then(|| ((self.commits - before.commits) / (self.seconds - before.seconds)).round())
     }
-}
-
-async fn query(cluster: &Cluster, pod: &str) -> Result<String> {
-    let command =
-        ["psql", "--no-psqlrc", "--tuples-only", "--no-align", "--dbname", CONNINFO, "--command", QUERY];
-    let (output, errors) = run_in_pod(cluster, pod, &command).await?;
-    ensure!(!output.trim().is_empty(), "psql has failed on {pod}: {}", errors.trim());
-    Ok(output)
 }
 
 #[cfg(test)]

@@ -1,0 +1,183 @@
+//! `restore --in-place`: replaces a cluster's data by that of an earlier moment (decision 130).
+//!
+//! Each step reads the journal and the objects anew, and then makes one write. So the same command goes on after an
+//! interruption at any point.
+
+mod checks;
+mod deletion;
+mod journal;
+mod manifest;
+mod original;
+mod rehearsal;
+mod restoration;
+mod stopping;
+mod warning;
+
+use anyhow::{Context as _, Result, bail, ensure};
+use api::PostgresCluster;
+use kube::ResourceExt as _;
+
+use self::journal::{Journal, Place, Request, Stage};
+use super::follow::{Progress, follow_or_advise};
+use crate::connection::Connection;
+use crate::outcome::Outcome;
+use crate::rights::CallError;
+use crate::{cli, terminal};
+
+pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -> Result<Outcome> {
+    let found = Journal::find(connection, &arguments.operation.cluster).await?;
+    if arguments.cancel {
+        return cancel(found.context("no restore in place is under way")?, arguments).await;
+    }
+    let request = Request::of(arguments);
+    if let Some(mut journal) = found {
+        if journal.is_for(&request, arguments) {
+            terminal::note(&format!(
+                "going on with the restore of {} to {}",
+                journal.place.name,
+                journal.target()
+            ));
+            return Box::pin(carry_out(journal, arguments)).await;
+        }
+        if journal.state.stage != Stage::Tidy && !restoration::has_data(&journal).await? {
+            change_target(&mut journal, request, arguments).await?;
+            return Box::pin(carry_out(journal, arguments)).await;
+        }
+        // The next restore needs the first backup, for which the earlier one waits.
+        terminal::note(&format!("first finishing the restore to {}", journal.target()));
+        let outcome = advance_to_end(&journal.place, arguments).await?;
+        if !matches!(outcome, Outcome::Success | Outcome::NeedsAttention) {
+            return Ok(outcome);
+        }
+    }
+    let cluster = connection.cluster(&arguments.operation.cluster).await?;
+    checks::ensure_replaceable(&cluster.object)?;
+    checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended)?;
+    let restore = checks::choose_source(&cluster.object, arguments)?;
+    ensure!(
+        arguments.yes || terminal::can_ask(),
+        "there is no terminal to confirm the restore on; pass --yes to go on"
+    );
+    Box::pin(carry_out(Journal::create(&cluster, request, restore).await?, arguments)).await
+}
+
+async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcome> {
+    let place = journal.place.clone();
+    if journal.state.stage == Stage::Rehearse && arguments.no_rehearsal {
+        journal.enter(Stage::Confirm).await?;
+    }
+    if matches!(journal.state.stage, Stage::Rehearse | Stage::Confirm) {
+        let outcome = advance_to_end(&place, arguments).await?;
+        if outcome != Outcome::Success {
+            return Ok(outcome);
+        }
+        confirm(place.journal().await?, arguments).await?;
+    }
+    advance_to_end(&place, arguments).await
+}
+
+async fn confirm(mut journal: Journal, arguments: &cli::Restore) -> Result<()> {
+    if journal.state.stage != Stage::Confirm {
+        return Ok(());
+    }
+    let cluster = journal.old_cluster().await?;
+    let warning = warning::compose(&cluster, &journal.target()).await;
+    let consent = checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended).and_then(|()| {
+        if arguments.yes {
+            terminal::note(&warning);
+            return Ok(());
+        }
+        terminal::confirm(&warning, &cluster.name())
+    });
+    let next = consent.map_or_else(|error| Stage::Undo { why: Some(error.to_string()) }, |()| Stage::Prepare);
+    Ok(journal.enter(next).await?)
+}
+
+/// Only a cluster whose data is already deleted takes another target, because nothing more can be lost then.
+async fn change_target(journal: &mut Journal, request: Request, arguments: &cli::Restore) -> Result<()> {
+    let name = journal.place.name.clone();
+    ensure!(
+        journal.is_past_return().await?,
+        "the restore of {name} to {} is under way; repeat its command with that target, or end it with --in-place --cancel",
+        journal.target()
+    );
+    let restore = &mut journal.state.restore;
+    restore.target = Some(checks::target(arguments));
+    restore.repository = arguments.repository.clone().or(restore.repository.take());
+    restore.cluster_uid = arguments.from_directory.clone().or(restore.cluster_uid.take());
+    journal.state.request = request;
+    journal.state.is_target_changed = true;
+    if !arguments.yes {
+        terminal::confirm(
+            &format!("{name} is restored to {} instead, without a rehearsal.", journal.target()),
+            &name,
+        )?;
+    }
+    Ok(journal.save().await?)
+}
+
+async fn cancel(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcome> {
+    if !journal.is_past_return().await? {
+        journal.enter(Stage::Undo { why: None }).await?;
+        return advance_to_end(&journal.place, arguments).await;
+    }
+    let name = journal.place.name.clone();
+    let there = journal.place.cluster().await?;
+    if there.is_none_or(|it| is_deleted(&it)) {
+        bail!("{name} is already deleted, so repeat the command that began this; {}", journal.way_back());
+    }
+    journal.delete().await?;
+    terminal::print(&format!(
+        "{name} stays as it is, and its former volumes are not brought back; remove its spec.bootstrap.restore once it has a backup; {}",
+        journal.way_back()
+    ))?;
+    Ok(Outcome::Success)
+}
+
+/// Takes steps until the restore has ended, or needs the user's consent.
+async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outcome> {
+    let what = format!("the restore of {}", place.name);
+    let if_left = format!("{what} goes on only when you repeat this command");
+    follow_or_advise(&what, &if_left, arguments.operation.waiting, async || {
+        let mut journal = place.journal().await?;
+        let can_give_up = journal.state.stage.precedes_deletion();
+        match Box::pin(take_step(&mut journal)).await {
+            Err(error) => match error.downcast_ref::<CallError>() {
+                Some(call) if call.is_conflict() => {
+                    Ok(Progress::Running("an object has changed, and is read again".to_owned()))
+                }
+                // A cluster must not stay stopped because of a refusal that no repetition ends.
+                call if can_give_up && call.is_none_or(CallError::is_definite) => {
+                    place.journal().await?.give_up(format!("{error:#}")).await
+                }
+                _ => Err(error),
+            },
+            progress => progress,
+        }
+    })
+    .await
+}
+
+async fn take_step(journal: &mut Journal) -> Result<Progress> {
+    match journal.state.stage.clone() {
+        Stage::Rehearse => rehearsal::advance(journal).await,
+        Stage::Confirm => rehearsal::conclude(journal).await,
+        Stage::Prepare => stopping::prepare(journal).await,
+        Stage::Stop => stopping::stop(journal).await,
+        Stage::JudgeStop => Box::pin(stopping::judge(journal)).await,
+        Stage::Delete => Box::pin(deletion::advance(journal)).await,
+        Stage::Create => Box::pin(restoration::create(journal)).await,
+        Stage::Restore => restoration::follow(journal).await,
+        Stage::Tidy => restoration::tidy(journal).await,
+        Stage::Undo { why } => Box::pin(stopping::undo(journal, why)).await,
+    }
+}
+
+fn is_deleted(cluster: &PostgresCluster) -> bool {
+    cluster.metadata.deletion_timestamp.is_some()
+}
+
+/// Whether this journal has created the cluster.
+fn is_made_for(cluster: &PostgresCluster, journal: &Journal) -> bool {
+    cluster.annotations().get(api::names::labels::IN_PLACE_RESTORE) == Some(&journal.uid())
+}

@@ -1,0 +1,111 @@
+//! Proves the target in a temporary cluster, before the real one is touched.
+//!
+//! That cluster has the name of a drill's, because a cloud identity that may read the backups trusts that name.
+
+use anyhow::{Context as _, Result, bail, ensure};
+use api::conditions::{reasons, types};
+use api::names::{self, labels};
+use api::{PostgresCluster, trial_restore};
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::api::PostParams;
+use kube::{Resource as _, ResourceExt as _};
+
+use super::journal::{Journal, Stage, deletion_of};
+use super::original::{self, Original};
+use super::{checks, is_deleted, is_made_for};
+use crate::members;
+use crate::operate::follow::Progress;
+use crate::operate::restore;
+use crate::rights::{CallError, Right};
+
+async fn find(journal: &Journal) -> Result<Option<PostgresCluster>, CallError> {
+    let name = names::restore_drill(&journal.place.name);
+    Right("get postgresclusters").call(journal.place.api::<PostgresCluster>().get_opt(&name)).await
+}
+
+pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
+    let cluster = journal.old_cluster().await?.object;
+    let Some(temporary) = find(journal).await? else { return create(journal, &cluster).await };
+    let name = temporary.name_any();
+    if is_deleted(&temporary) {
+        return Ok(Progress::Running(format!("waiting until the former {name} is gone")));
+    }
+    if !is_made_for(&temporary, journal) {
+        let owner = temporary.owner_references().iter().find(|owner| owner.uid == journal.state.old_uid);
+        ensure!(
+            owner.is_some_and(|it| it.controller == Some(true)),
+            "the rehearsal needs the name {name}, which another PostgresCluster has; delete that, or pass --no-rehearsal"
+        );
+        return Ok(Progress::Running(
+            "waiting for the end of a restore drill; --no-rehearsal does not".to_owned(),
+        ));
+    }
+    match restore::progress(&temporary, str::to_owned) {
+        Progress::Failed(why) => bail!("the rehearsal has failed: {why}"),
+        Progress::Done(_) | Progress::Doubtful(_) => {
+            let restored =
+                members::condition(&temporary, types::RESTORED).context("the rehearsal has no result")?;
+            ensure!(
+                restored.reason == reasons::TARGET_REACHED,
+                "the rehearsal has not proved the target: {}",
+                restored.message
+            );
+            journal.step(Stage::Confirm, format!("the rehearsal has passed: {}", restored.message)).await
+        }
+        progress => Ok(progress),
+    }
+}
+
+async fn create(journal: &Journal, cluster: &PostgresCluster) -> Result<Progress> {
+    let place = &journal.place;
+    let name = names::restore_drill(&place.name);
+    // The temporary cluster would adopt what a former one has left, and then delete it.
+    let claims = original::list_claims(place, &name).await?;
+    let lease = Right("get leases").call(place.api::<Lease>().get_opt(&names::lease(&name))).await?;
+    ensure!(
+        lease.is_none() && claims.iter().all(|claim| claim.metadata.deletion_timestamp.is_some()),
+        "volumes or the Lease of a former PostgresCluster {name} are left; delete them, which destroys its data, or pass --no-rehearsal"
+    );
+    if !claims.is_empty() {
+        return Ok(Progress::Running(format!("waiting until the volume of the former {name} is gone")));
+    }
+    let original = Original::read(place, cluster).await?;
+    let temporary = trial_restore::temporary_cluster(cluster, journal.state.restore.clone());
+    let mut temporary = temporary.context("the spec no longer has the repository")?;
+    temporary.spec.version = Some(original.version);
+    temporary.spec.image = Some(original.image);
+    trial_restore::fit_volume(&mut temporary, original.volume_size);
+    // The owner is no controller, because the operator would take the cluster for a drill's and delete it.
+    temporary.owner_references_mut().extend(cluster.owner_ref(&()));
+    temporary.annotations_mut().insert(labels::IN_PLACE_RESTORE.to_owned(), journal.uid());
+    Right("create postgresclusters")
+        .call(place.api::<PostgresCluster>().create(&PostParams::default(), &temporary))
+        .await?;
+    Ok(Progress::Step(format!(
+        "rehearsing in the temporary cluster {name}, while {} stays as it is",
+        place.name
+    )))
+}
+
+/// Ends with `Done` when only the user's consent is missing.
+pub(super) async fn conclude(journal: &Journal) -> Result<Progress> {
+    if let Some(progress) = remove(journal).await? {
+        return Ok(progress);
+    }
+    checks::ensure_in_window(&journal.old_cluster().await?.object, &journal.state.restore)?;
+    Ok(Progress::Done(format!("the backups of {} cover {}", journal.place.name, journal.target())))
+}
+
+/// Deletes the temporary cluster with its volume. Returns `None` if there is nothing to do.
+pub(super) async fn remove(journal: &Journal) -> Result<Option<Progress>> {
+    let Some(temporary) = find(journal).await?.filter(|it| is_made_for(it, journal) && !is_deleted(it))
+    else {
+        return Ok(None);
+    };
+    let name = temporary.name_any();
+    let clusters = journal.place.api::<PostgresCluster>();
+    Right("delete postgresclusters")
+        .call(clusters.delete(&name, &deletion_of(&temporary.metadata, false)))
+        .await?;
+    Ok(Some(Progress::Step(format!("deleting the temporary cluster {name}"))))
+}

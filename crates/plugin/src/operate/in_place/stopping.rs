@@ -1,0 +1,116 @@
+//! Stops the cluster, and either finds its present data safe in a repository or starts it again.
+
+use anyhow::{Result, bail, ensure};
+use api::conditions::types;
+use api::names::labels::INSTANCES_BEFORE_STOP;
+use api::{Phase, PostgresCluster};
+use kube::ResourceExt as _;
+use kube::api::PostParams;
+use serde_json::json;
+
+use super::journal::{Journal, Stage};
+use super::original::Original;
+use super::{checks, deletion, is_deleted, manifest, rehearsal};
+use crate::operate::follow::Progress;
+use crate::rights::Right;
+
+/// Finds what would fail after the deletion, while the cluster still runs.
+pub(super) async fn prepare(journal: &mut Journal) -> Result<Progress> {
+    let cluster = journal.old_cluster().await?.object;
+    let original = read_and_try(journal, &cluster).await?;
+    journal.state.original = Some(original);
+    journal.state.stopped_instances = Some(cluster.spec.instances).filter(|instances| *instances > 0);
+    let line = format!("the ConfigMap {0}-restore has the manifest of {0}", journal.place.name);
+    journal.step(Stage::Stop, line).await
+}
+
+async fn read_and_try(journal: &Journal, cluster: &PostgresCluster) -> Result<Original> {
+    checks::ensure_replaceable(cluster)?;
+    checks::ensure_in_window(cluster, &journal.state.restore)?;
+    let original = Original::read(&journal.place, cluster).await?;
+    let manifest =
+        serde_json::from_value(manifest::for_restore(&original, &journal.state.restore, &journal.uid()))?;
+    let dry_run = PostParams { dry_run: true, ..PostParams::default() };
+    // The API server finds the name taken only after it has admitted the manifest.
+    match Right("create postgresclusters").call(journal.place.untyped_api().create(&dry_run, &manifest)).await
+    {
+        Err(error) if !error.is_conflict() => return Err(error.into()),
+        _ => {}
+    }
+    deletion::try_rights(&journal.place, cluster).await?;
+    Ok(original)
+}
+
+pub(super) async fn stop(journal: &mut Journal) -> Result<Progress> {
+    let cluster = journal.old_cluster().await?;
+    let name = cluster.name();
+    let instances = cluster.object.spec.instances;
+    if instances == 0 {
+        return journal
+            .step(Stage::JudgeStop, format!("waiting until {name} has archived its last WAL"))
+            .await;
+    }
+    ensure!(
+        journal.state.stopped_instances == Some(instances),
+        "somebody has set spec.instances of {name} to {instances}"
+    );
+    let annotations = json!({INSTANCES_BEFORE_STOP: instances.to_string()});
+    cluster.patch(json!({"metadata": {"annotations": annotations}, "spec": {"instances": 0}})).await?;
+    Ok(Progress::Step(format!("stopping {name}")))
+}
+
+pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
+    let handle = journal.old_cluster().await?;
+    let cluster = &handle.object;
+    ensure!(cluster.spec.instances == 0, "somebody, such as a GitOps tool, has started {}", handle.name());
+    match Progress::of_obstacle(cluster) {
+        Some(Progress::Failed(why)) => bail!(why),
+        Some(progress) => return Ok(progress),
+        None => {}
+    }
+    // The operator reports this phase after the last pod, which has written its report before it ended.
+    let is_stopped = cluster.status.as_ref().is_some_and(|it| it.phase == Some(Phase::Stopped));
+    if !is_stopped || !handle.pods().await?.is_empty() {
+        return Ok(Progress::of_condition(cluster, types::PROGRESSING));
+    }
+    let cluster = &journal.old_cluster().await?.object;
+    let mut original = read_and_try(journal, cluster).await?;
+    let present = checks::find_present(cluster, &journal.state.restore, original.epoch)?;
+    // The stop has made this plugin the manager of `spec.instances`.
+    original.object["metadata"]["managedFields"] =
+        journal.original()?.object["metadata"]["managedFields"].clone();
+    let repository = present.repository.clone();
+    journal.state.original = Some(original);
+    journal.state.present = Some(present);
+    let line = format!("the repository {repository} has all data up to the stop; {}", journal.way_back());
+    journal.step(Stage::Delete, line).await
+}
+
+pub(super) async fn undo(journal: &mut Journal, why: Option<String>) -> Result<Progress> {
+    if let Some(progress) = rehearsal::remove(journal).await? {
+        return Ok(progress);
+    }
+    let name = journal.place.name.clone();
+    if let Some(cluster) = journal.find_old().await? {
+        let is_held = cluster.finalizers().iter().any(|it| it == api::names::labels::IN_PLACE_RESTORE);
+        if is_held && is_deleted(&cluster) {
+            return journal
+                .step(Stage::Delete, format!("{name} is already deleted, so the restore goes on"))
+                .await;
+        }
+        if is_held {
+            return deletion::set_finalizer(&journal.place, &cluster, false).await;
+        }
+        if let Some(instances) = journal.state.stopped_instances.filter(|_| cluster.spec.instances == 0) {
+            let annotations = json!({INSTANCES_BEFORE_STOP: null});
+            let start = json!({"metadata": {"annotations": annotations}, "spec": {"instances": instances}});
+            journal.place.handle(cluster).patch(start).await?;
+            return Ok(Progress::Step(format!("starting {name} again")));
+        }
+    }
+    journal.delete().await?;
+    Ok(match why {
+        Some(why) => Progress::Failed(format!("{why}. Nothing was deleted")),
+        None => Progress::Done(format!("the restore is cancelled, and {name} keeps its data")),
+    })
+}
