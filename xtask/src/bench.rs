@@ -50,6 +50,11 @@ enum Benchmark {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
         arguments: Vec<String>,
     },
+    /// Compares pgbench with and without `postgres.tuning: auto`.
+    Tuning {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+        arguments: Vec<String>,
+    },
     /// Measures how long a switchover with many dirty pages stops writes on a disk of limited speed.
     DirtyPages(dirty_pages::Arguments),
     /// Compares an import with `pg_dump` and `pg_restore`: time, memory and disk.
@@ -82,6 +87,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         Benchmark::Failover { arguments } => (FAILOVER, arguments),
         Benchmark::Backup { arguments } => ("backup-speed", arguments),
         Benchmark::Upgrade { arguments } => (UPGRADE, arguments),
+        Benchmark::Tuning { arguments } => ("tuning-speed", arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Import(arguments) => return import::run(arguments),
         Benchmark::Sites => return sites::run(),

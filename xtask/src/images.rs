@@ -16,7 +16,7 @@ mod postgis;
 mod preloading;
 mod product;
 mod sbom;
-mod stores;
+pub(crate) mod stores;
 pub(crate) mod template;
 pub(crate) mod wheels;
 
@@ -82,6 +82,8 @@ enum Extra {
     Oldest,
     /// An S3 server for backups.
     S3,
+    /// An S3 server with versions and locks.
+    Minio,
     /// Emulators of Azure Blob Storage and Google Cloud Storage.
     Clouds,
     /// Debian's LDAP server, slapd.
@@ -144,6 +146,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         }
         Some(Extra::Postgis) => images.extend(postgis::ensure(&cache)?),
         Some(Extra::S3) => images.push(stores::s3(&cache)?),
+        Some(Extra::Minio) => images.push(stores::minio(&cache)?),
         Some(Extra::Clouds) => images.extend([stores::azure(&cache)?, stores::gcs(&cache)?]),
         Some(Extra::Drivers) => images.push((drivers::REFERENCE.to_owned(), drivers::ensure(&cache)?)),
         None => {}

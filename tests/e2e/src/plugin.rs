@@ -127,6 +127,36 @@ impl Background {
         .await
     }
 
+    /// Kills the plugin as soon as it has printed a line that `known` lacks, and adds its lines to `known`. Returns the
+    /// exit code if it has ended by itself.
+    pub(crate) async fn kill_after_new_line(&mut self, known: &mut Vec<String>) -> Result<Option<i32>> {
+        let new_lines = |path: &Path| {
+            let text = std::fs::read_to_string(path)?;
+            let whole = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
+            anyhow::Ok(
+                whole
+                    .filter(|line| !known.iter().any(|it| it == line))
+                    .map(str::to_owned)
+                    .collect::<Vec<_>>(),
+            )
+        };
+        wait::until("the plugin prints a new line", COMMAND_TIMEOUT, async || {
+            let has_ended = self.child.try_wait()?.is_some();
+            wait::when(has_ended || !new_lines(self.output.path())?.is_empty(), || {
+                format!("{:?}", known.last())
+            })
+        })
+        .await?;
+        // The plugin pauses for longer between two steps, so this only lets it exit after its last line.
+        let ended = tokio::time::timeout(Duration::from_millis(150), self.child.wait()).await;
+        if ended.is_err() {
+            self.child.kill().await?;
+        }
+        let printed = new_lines(self.output.path())?;
+        known.extend(printed);
+        Ok(self.child.wait().await?.code())
+    }
+
     /// Presses Ctrl-C, and returns the exit code.
     pub(crate) async fn interrupt(&mut self) -> Result<Option<i32>> {
         let pid = self.child.id().context("the plugin has ended")?.to_string();

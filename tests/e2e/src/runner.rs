@@ -11,6 +11,7 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::scenarios::backup::speed;
 use crate::scenarios::major_upgrade::pause;
+use crate::scenarios::parameters::tuning_speed;
 use crate::scenarios::{SCENARIOS, Scenario};
 use crate::world::{self, E2eWorld};
 use crate::{bench, diagnose, faults, judge, life, policies};
@@ -62,6 +63,8 @@ enum Benchmark {
     BackupSpeed(speed::Arguments),
     /// Compares the pause of a major upgrade with the time that PostgreSQL alone takes.
     UpgradePause(pause::Arguments),
+    /// Compares pgbench with and without `postgres.tuning: auto`.
+    TuningSpeed(tuning_speed::Arguments),
     /// Part of `backup-speed`: delays what the pod in whose network namespace this runs sends.
     #[command(hide = true)]
     DelayLine { milliseconds: u64 },
@@ -151,6 +154,7 @@ async fn measure(target: &Target, task: &Benchmark) -> Result<()> {
             Benchmark::Failover(what) => bench::run(&world, what).await,
             Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
             Benchmark::UpgradePause(what) => pause::measure(&world, what).await,
+            Benchmark::TuningSpeed(what) => tuning_speed::measure(&world, what).await,
             Benchmark::DelayLine { .. } => Ok(()),
         }
     };

@@ -32,7 +32,7 @@ mod namespaces;
 mod network_policy;
 mod objects;
 mod outdated;
-mod parameters;
+pub(crate) mod parameters;
 mod passwords;
 mod placement;
 mod plugin;
@@ -233,6 +233,10 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| first_primary::corrected(world)).needing("image=majors").side_by_side(),
     scenario!(long "bad-parameter", "a parameter that only PostgreSQL refuses", rig: false,
         |world| rollout::bad_parameter(world)).side_by_side(),
+    scenario!(long "tuning", "derived settings follow the memory from 256Mi to 2Gi and back, under pgbench", rig: true,
+        |world| parameters::tuning::grow_and_shrink(world)).side_by_side(),
+    scenario!(long "tls-version", "openssl is refused with TLS 1.2 by members and proxies, and all else goes on", rig: true,
+        |world| parameters::tls::require_tls_13(world)).side_by_side(),
     scenario!(long "missing-image", "an image that does not exist: halted, gone back, healed by undoing", rig: false,
         |world| rollout::missing_image(world)).side_by_side(),
     scenario!(long "unready-side-car", "the status names a side-car that fails, and its removal rolls out", rig: true,
@@ -409,6 +413,12 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::use_volume(world)).side_by_side(),
     scenario!(long "backup-go-back", "a restore over old volumes says that it was skipped; the manual's steps bring the rows back", rig: true,
         |world| backup::go_back_in_time(world)).side_by_side(),
+    scenario!(long "restore-in-place", "the plugin goes back in time although it is killed after each step, and returns to the present", rig: true,
+        |world| backup::in_place::go_back_and_return(world)).side_by_side(),
+    scenario!(long "restore-in-place-refusals", "a wrong target, a lost store, a gap and a cancellation delete nothing", rig: true,
+        |world| backup::in_place::keep_data(world)).side_by_side(),
+    scenario!(long "restore-deleted-backups", "all files of a locked bucket are deleted, and restored from their versions", rig: true,
+        |world| backup::locked::restore_deleted_backups(world)).needing("image=minio mc").side_by_side(),
     scenario!(long "restore-one-manifest", "one manifest creates a cluster, and brings back its newest rows after two lost namespaces", rig: true,
         |world| backup::lose_namespaces(world)).side_by_side(),
     scenario!(long "tutorial", "every command of the tutorial: an application survives a failover and a dropped table", rig: true,

@@ -1,5 +1,5 @@
-//! Builds the images of the object stores that hold the backups in end-to-end tests. `s3`, `gcs` and `azure`
-//! each return an image's name and the path of its archive.
+//! Builds the images of the object stores that hold the backups in end-to-end tests. `s3`, `minio`, `gcs` and
+//! `azure` each return an image's name and the path of its archive.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -10,7 +10,7 @@ use super::Architecture;
 use super::archive::{self, Config};
 use super::debian;
 use crate::cache::{Cache, Key};
-use crate::{command, golang, packages};
+use crate::{command, conda, golang, packages};
 
 pub(super) fn s3(cache: &Cache) -> Result<(String, PathBuf)> {
     of_program(cache, "s3", &golang::s3_server(cache)?)
@@ -18,6 +18,15 @@ pub(super) fn s3(cache: &Cache) -> Result<(String, PathBuf)> {
 
 pub(super) fn gcs(cache: &Cache) -> Result<(String, PathBuf)> {
     of_program(cache, "gcs", &golang::gcs_server(cache)?)
+}
+
+/// The server `minio` and its client `mc`. Unlike versitygw, this server keeps the times of versions.
+pub(crate) fn minio_programs(cache: &Cache) -> Result<PathBuf> {
+    conda::ensure(cache, "minio", &["minio-server", "minio-client"])
+}
+
+pub(super) fn minio(cache: &Cache) -> Result<(String, PathBuf)> {
+    of_program(cache, "minio", &minio_programs(cache)?.join("minio"))
 }
 
 /// Builds Azurite, Microsoft's emulator of Azure Storage.

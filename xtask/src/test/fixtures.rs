@@ -43,6 +43,8 @@ pub(super) enum Need {
         profile: &'static str,
     },
     Prometheus,
+    /// The S3 client `mc`.
+    Mc,
     /// The program that judges an object as Helm, Flux and Argo CD do.
     HealthJudge,
     /// The libraries and interpreters for `tests/applications`.
@@ -143,6 +145,7 @@ impl Fixtures {
             Need::Suites => drop(super::suites::root::ensure(cache)?),
             Need::Simulators { profile } => sim::build_all(profile)?,
             Need::Prometheus => self.set("MATRIARCH_PROMETHEUS", prometheus::programs()?),
+            Need::Mc => self.set("MATRIARCH_MC", images::stores::minio_programs(cache)?.join("mc")),
             Need::HealthJudge => self.set("MATRIARCH_HEALTH_JUDGE", golang::health_judge(cache)?),
             Need::Stacks => self.set("MATRIARCH_STACK_LIBRARIES", super::stacks::install(cache)?),
             Need::Debezium => {

@@ -86,6 +86,7 @@ impl ListedTest {
                 ("debezium", _) => case.needing(Need::Debezium),
                 ("image", name) => case.needing(Need::Image(name.to_owned())),
                 ("earlier" | "major" | "upgrades", _) => case,
+                ("mc", _) => case.needing(Need::Mc),
                 ("package", name) => case.needing(Need::Package(name.to_owned())),
                 ("prometheus", _) => case.needing(Need::Prometheus),
                 ("regression-tests", _) => case.needing(Need::RegressionTests),

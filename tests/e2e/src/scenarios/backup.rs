@@ -13,6 +13,8 @@ mod go_back;
 mod growth;
 mod history;
 mod import;
+pub(super) mod in_place;
+pub(super) mod locked;
 mod major_upgrade;
 mod manual;
 mod mistakes;

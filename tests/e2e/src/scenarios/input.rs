@@ -40,7 +40,7 @@ fn bad_specs() -> Vec<Case> {
         ),
         (
             json!({"postgres": {"parameters": {"synchronous_standby_names": ""}}}),
-            &["synchronous_standby_names", "belongs to the operator; remove it"],
+            &["synchronous_standby_names", "set spec.durability instead"],
         ),
         (json!({"postgres": {"parameters": {"work_mem": "1MB\nfsync = off"}}}), &["work_mem"]),
         (

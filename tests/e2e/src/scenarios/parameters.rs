@@ -1,6 +1,10 @@
 //! Tests that a changed parameter is applied by a reload if possible, and otherwise by restarts. The members
 //! must restart in such an order that no standby ever has a lower `max_connections` than the primary.
 
+pub(super) mod tls;
+pub(super) mod tuning;
+pub(crate) mod tuning_speed;
+
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};

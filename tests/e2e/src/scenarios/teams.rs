@@ -146,6 +146,24 @@ impl Teams {
         Ok(())
     }
 
+    /// Gives team A's database and its owner `deletionPolicy: Delete`, and adds the role `former` with that policy.
+    pub(super) async fn ask_for_drops(&self, world: &E2eWorld) -> Result<()> {
+        let policy = json!({"deletionPolicy": "Delete"});
+        self.create(world, (&self.a, ROLE, "former"), policy.clone()).await?;
+        for (kind, name) in [(DATABASE, "shop"), (ROLE, "shop"), (ROLE, "former")] {
+            merge_patch(&resources(world, &self.a, kind), name, &json!({"spec": policy})).await?;
+            expect(world, (&self.a, kind, name), types::READY, "True", "").await?;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn drop_former_role(&self, world: &E2eWorld) -> Result<()> {
+        let roles = resources(world, &self.a, ROLE);
+        roles.delete("former", &DeleteParams::default()).await?;
+        let is_gone = async || wait::when(roles.get_opt("former").await?.is_none(), String::new);
+        wait::until("the role former is dropped", TIMEOUT, is_gone).await
+    }
+
     pub(super) async fn remove(self, world: &E2eWorld) -> Result<()> {
         world.remove_namespace(&self.a).await?;
         world.remove_namespace(&self.b).await

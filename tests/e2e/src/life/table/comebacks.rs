@@ -1,5 +1,7 @@
 //! Operations that end all members, and bring the database back from its volumes or its backups.
 
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 use api::RepositoryStatus;
 use api::conditions::types;
@@ -12,6 +14,7 @@ use crate::life::clients::micros;
 use crate::life::dice::Dice;
 use crate::life::entry::{Allowance, Effect, Entry, EntryKind, Sign};
 use crate::life::expected::{CLUSTER, RowLoss};
+use crate::wait;
 use crate::world::now;
 
 pub(super) const ENTRIES: &[Entry] = &[
@@ -80,30 +83,59 @@ async fn go_back_in_time(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
     let backup = read_backup_status(life).await?;
     let repository = dice.pick(backup.repositories).context("the status lists no repository")?;
     let target = draw_target(life, repository.clone(), &mut dice)?;
-    let mut change = json!({"bootstrap": {"restore": {
+    let Some(partner) = expected.partner() else {
+        return restore_in_place(life, &repository.name, target, dice.one_in(2)).await;
+    };
+    let group = format!("round-{}", expected.round.number);
+    let restore = json!({
         "repository": repository.name, "clusterUid": backup.cluster_uid, "optional": null,
         "target": {"time": show_time(target)},
-    }}});
-    let group = format!("round-{}", expected.round.number);
-    if expected.has_partner() {
-        change["site"] = json!({"group": group, "createsData": true});
-    }
-    for each in [site].into_iter().chain(expected.partner()) {
+    });
+    for each in [site, partner] {
         removal::delete_cluster(life, each).await?;
         removal::delete_data(life, each).await?;
     }
+    let change = json!({"bootstrap": {"restore": restore}, "site": {"group": group, "createsData": true}});
     removal::apply_again(life, site, &change).await?;
     life.expect(|expected| expected.losses.push(RowLoss { period: target..now(), is_certain: true }));
-    if let Some(partner) = expected.partner() {
-        let joining = json!({"site": {"group": group, "createsData": null}});
-        removal::apply_again(life, partner, &joining).await?;
-    }
+    removal::apply_again(life, partner, &json!({"site": {"group": group, "createsData": null}})).await?;
     wait_until_restored(life, &backup.cluster_uid).await?;
-    // Some users tidy their manifest afterwards, and some do not.
-    if expected.has_partner() || dice.one_in(2) {
-        life.edit_at(site, &json!({"bootstrap": {"restore": Value::Null}})).await?;
-    }
+    life.edit_at(site, &json!({"bootstrap": {"restore": Value::Null}})).await?;
     Ok(Effect::Taken)
+}
+
+async fn restore_in_place(life: &Life<'_>, repository: &str, target: u64, rehearses: bool) -> Result<Effect> {
+    let site = life.expected().active;
+    let read = async || life.object_at(site).await;
+    let old = life.retry("the cluster is read", read).await?.metadata.uid;
+    let time = show_time(target);
+    let mut arguments =
+        vec!["restore", CLUSTER, "--in-place", "--yes", "--repository", repository, "--to", &time];
+    arguments.extend((!rehearses).then_some("--no-rehearsal"));
+    let watch_for_milestone = async {
+        let is_restored = async || {
+            let now = read().await?;
+            let has_ended = now.metadata.uid != old && now.status.is_some_and(|it| it.restored.is_some());
+            wait::when(has_ended, String::new)
+        };
+        if wait::until("the restore ends", Duration::MAX, is_restored).await.is_ok() {
+            life.reach_milestone();
+        }
+        std::future::pending().await
+    };
+    let effect = tokio::select! {
+        effect = Box::pin(life.operate(&arguments)) => effect?,
+        never = Box::pin(watch_for_milestone) => never,
+    };
+    let new = life.retry("the cluster is read", read).await?.metadata;
+    if new.uid != old {
+        ensure!(matches!(effect, Effect::Taken), "the data is deleted, but: {effect:?}");
+        let created = micros(&new.creation_timestamp.context("the cluster has no age")?);
+        life.expect(|expected| expected.losses.push(RowLoss { period: target..created, is_certain: true }));
+    }
+    // A GitOps tool would now apply its manifest again, which has the edits of the round's other entry.
+    removal::apply_again(life, site, &json!({})).await?;
+    Ok(effect)
 }
 
 fn draw_target(life: &Life<'_>, mut repository: RepositoryStatus, dice: &mut Dice) -> Result<u64> {

@@ -14,6 +14,11 @@ const NOW: &str = r#"SELECT to_char(clock_timestamp() AT TIME ZONE 'UTC', 'YYYY-
 const SUPERUSER_METHODS: &str = "SELECT string_agg(DISTINCT auth_method, ',') FROM pg_hba_file_rules \
     WHERE type <> 'local' AND user_name = '{postgres}'";
 
+/// The part of the page about the plugin's command, and that with the steps by hand.
+pub(super) fn page() -> (&'static str, &'static str) {
+    PAGE.split_once("\n## Steps").unwrap_or_default()
+}
+
 /// This scenario fails if:
 /// - a cluster that found old volumes is ready although its restore was skipped,
 /// - the superuser's lines of `pg_hba.conf` differ after the cluster was applied again, or
@@ -21,7 +26,7 @@ const SUPERUSER_METHODS: &str = "SELECT string_agg(DISTINCT auth_method, ',') FR
 pub(crate) async fn go_back_in_time(world: &E2eWorld) -> Result<()> {
     let cluster = start_cluster(world, "go-back", 1).await?;
     let namespace = cluster.namespace.clone();
-    let mut manual = ManualWalkthrough::new(world, &[PAGE]).await?;
+    let mut manual = ManualWalkthrough::new(world, &[page().1]).await?;
     sql(world, &cluster, "CREATE TABLE kept AS SELECT generate_series(1, 2) AS a").await?;
     let time = sql(world, &cluster, NOW).await?;
     sql(world, &cluster, "DELETE FROM kept").await?;
