@@ -80,6 +80,16 @@ pub(crate) fn confirm(warning: &str, word: &str) -> Result<()> {
     Ok(())
 }
 
+/// Like [`confirm`], for a command that has taken over Ctrl-C. The thread may stay blocked until the process ends.
+pub(crate) async fn confirm_unless_interrupted(warning: String, word: String) -> Result<()> {
+    let (sender, answer) = tokio::sync::oneshot::channel();
+    std::thread::spawn(move || sender.send(confirm(&warning, &word)));
+    tokio::select! {
+        answer = answer => answer?,
+        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     #[test]

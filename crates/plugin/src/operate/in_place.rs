@@ -17,7 +17,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api::PostgresCluster;
 use kube::ResourceExt as _;
 
-use self::journal::{Journal, Place, Request, Stage};
+use self::journal::{Journal, Kinship, Place, Request, Stage};
 use super::follow::{Progress, follow_or_advise};
 use crate::connection::Connection;
 use crate::outcome::Outcome;
@@ -31,27 +31,36 @@ pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -
     }
     let request = Request::of(arguments);
     if let Some(mut journal) = found {
-        if journal.is_for(&request, arguments) {
-            terminal::note(&format!(
-                "going on with the restore of {} to {}",
-                journal.place.name,
-                journal.target()
-            ));
+        let name = journal.place.name.clone();
+        let target = journal.target();
+        let has_data = journal.state.stage == Stage::Tidy || restoration::has_data(&journal).await?;
+        let kinship = journal.compare(&request, arguments);
+        // While the cluster is down, nobody can mean another restore by the same words.
+        let is_down = !has_data && journal.is_past_return().await?;
+        if kinship == Kinship::Same || (kinship == Kinship::SameWords && is_down) {
+            terminal::note(&format!("going on with the restore of {name} to {target}"));
             return Box::pin(carry_out(journal, arguments)).await;
         }
-        if journal.state.stage != Stage::Tidy && !restoration::has_data(&journal).await? {
+        if !has_data {
             change_target(&mut journal, request, arguments).await?;
             return Box::pin(carry_out(journal, arguments)).await;
         }
         // The next restore needs the first backup, for which the earlier one waits.
-        terminal::note(&format!("first finishing the restore to {}", journal.target()));
+        terminal::note(&format!("first finishing the restore to {target}"));
         let outcome = advance_to_end(&journal.place, arguments).await?;
         if !matches!(outcome, Outcome::Success | Outcome::NeedsAttention) {
             return Ok(outcome);
         }
+        if kinship == Kinship::SameWords {
+            terminal::warn(&format!(
+                "this has only finished the earlier restore to {target}; repeat the command if you want another one"
+            ));
+            return Ok(Outcome::NeedsAttention);
+        }
     }
     let cluster = connection.cluster(&arguments.operation.cluster).await?;
     checks::ensure_replaceable(&cluster.object)?;
+    checks::ensure_running(&cluster.object)?;
     checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended)?;
     let restore = checks::choose_source(&cluster.object, arguments)?;
     ensure!(
@@ -63,10 +72,9 @@ pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -
 
 async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcome> {
     let place = journal.place.clone();
-    if journal.state.stage == Stage::Rehearse && arguments.no_rehearsal {
-        journal.enter(Stage::Confirm).await?;
-    }
     if matches!(journal.state.stage, Stage::Rehearse | Stage::Confirm) {
+        let is_proved = arguments.no_rehearsal || journal.state.is_rehearsed;
+        journal.enter(if is_proved { Stage::Confirm } else { Stage::Rehearse }).await?;
         let outcome = advance_to_end(&place, arguments).await?;
         if outcome != Outcome::Success {
             return Ok(outcome);
@@ -82,13 +90,14 @@ async fn confirm(mut journal: Journal, arguments: &cli::Restore) -> Result<()> {
     }
     let cluster = journal.old_cluster().await?;
     let warning = warning::compose(&cluster, &journal.target()).await;
-    let consent = checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended).and_then(|()| {
-        if arguments.yes {
+    let consent = match checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended) {
+        Ok(()) if arguments.yes => {
             terminal::note(&warning);
-            return Ok(());
+            Ok(())
         }
-        terminal::confirm(&warning, &cluster.name())
-    });
+        Ok(()) => terminal::confirm_unless_interrupted(warning, cluster.name()).await,
+        refusal => refusal,
+    };
     let next = consent.map_or_else(|error| Stage::Undo { why: Some(error.to_string()) }, |()| Stage::Prepare);
     Ok(journal.enter(next).await?)
 }
@@ -140,19 +149,21 @@ async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outco
     let if_left = format!("{what} goes on only when you repeat this command");
     follow_or_advise(&what, &if_left, arguments.operation.waiting, async || {
         let mut journal = place.journal().await?;
-        let can_give_up = journal.state.stage.precedes_deletion();
-        match Box::pin(take_step(&mut journal)).await {
-            Err(error) => match error.downcast_ref::<CallError>() {
-                Some(call) if call.is_conflict() => {
-                    Ok(Progress::Running("an object has changed, and is read again".to_owned()))
-                }
-                // A cluster must not stay stopped because of a refusal that no repetition ends.
-                call if can_give_up && call.is_none_or(CallError::is_definite) => {
-                    place.journal().await?.give_up(format!("{error:#}")).await
-                }
-                _ => Err(error),
-            },
-            progress => progress,
+        let mut before = journal.clone();
+        let mut result = Box::pin(take_step(&mut journal)).await;
+        // A cluster must not stay stopped because of a refusal that no repetition ends. Writing the journal as it was
+        // read fails if another command has gone on meanwhile.
+        if let Err(error) = &result
+            && before.state.stage.precedes_deletion()
+            && error.downcast_ref::<CallError>().is_none_or(|call| call.is_definite() && !call.is_conflict())
+        {
+            result = before.give_up(format!("{error:#}")).await;
+        }
+        match result {
+            Err(error) if error.downcast_ref().is_some_and(CallError::is_conflict) => {
+                Ok(Progress::Running("an object has changed, and is read again".to_owned()))
+            }
+            result => result,
         }
     })
     .await

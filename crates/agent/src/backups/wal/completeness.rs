@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::ensure;
 use api::GapCause;
 use backup::Info;
 use ha::Timeline;
@@ -23,14 +24,15 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(300);
 const INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// How far back a check goes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Extent {
     Window,
     /// The WAL that a restore of the present needs.
     LastBackup,
 }
 
-/// Records a gap if the archive lacks a segment that a restore of the present needs.
+/// Records a gap if the archive lacks a segment that a restore of the present needs. Fails if that restore would find
+/// no backup.
 pub(super) async fn check_since_last_backup(
     context: &BackupContext,
     destination: &Destination,
@@ -70,7 +72,12 @@ async fn check(
     let repository = repository::open_own(context, destination, "check", None).await?;
     let (info, wal) = (repository.info().await?, OwnWal::load(&context.server, timeline).await?);
     let last = destination.state().last_segment.as_deref().and_then(|last| wal.number(last));
-    let Some((first, last)) = first_needed(&info, &wal, extent).zip(last) else { return Ok(()) };
+    let needed = first_needed(&info, &wal, extent).zip(last);
+    if extent == Extent::LastBackup {
+        ensure!(needed.is_some(), "it has no backup that leads to the present");
+        ensure!(!repository.has_lost_last_full(&info).await?, "the files of its last full backup are gone");
+    }
+    let Some((first, last)) = needed else { return Ok(()) };
     let mut listed = BTreeSet::new();
     // Only the newest gap matters, because the window begins after it.
     for number in (first..=checked_from.unwrap_or(last)).rev() {

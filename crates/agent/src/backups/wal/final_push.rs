@@ -137,7 +137,7 @@ impl FinalPush {
             tracing::warn!(
                 repository = destination.name(),
                 error,
-                "the archive could not be checked for gaps"
+                "the repository may not restore the data of this stop"
             );
             return false;
         }

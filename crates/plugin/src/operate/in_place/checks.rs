@@ -56,6 +56,16 @@ pub(super) fn ensure_replaceable(cluster: &PostgresCluster) -> Result<()> {
     Ok(())
 }
 
+/// Only a stopping primary looks at the store, so the report of an earlier stop may no longer be true.
+pub(super) fn ensure_running(cluster: &PostgresCluster) -> Result<()> {
+    ensure!(
+        cluster.spec.instances > 0,
+        "{0} is stopped, so nobody can check that its backups still have its data; start it with `kubectl matriarch start {0}`",
+        cluster.name_any()
+    );
+    Ok(())
+}
+
 pub(super) fn ensure_unmanaged(cluster: &PostgresCluster, is_suspended: bool) -> Result<()> {
     let has_key =
         |key: &&str| cluster.labels().contains_key(*key) || cluster.annotations().contains_key(*key);
@@ -165,6 +175,7 @@ pub(super) fn find_present(cluster: &PostgresCluster, restore: &Restore, epoch: 
         repository: repository.name.clone(),
         directory: report.cluster_uid.clone(),
         lsn: stop.wal_end.lsn.clone(),
+        checked_at: stop.wal_end.covers.0,
     })
 }
 

@@ -6,6 +6,7 @@
 use anyhow::{Result, ensure};
 use api::PostgresCluster;
 use api::names::{self, labels};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
 use kube::ResourceExt as _;
@@ -18,6 +19,8 @@ use super::original::{epoch_of, list_claims, read_lease};
 use crate::operate::follow::Progress;
 use crate::rights::{CallError, Right};
 
+/// After a longer interruption, the repository may have lost what the stopping primary saw there.
+const REPORT_HOLDS: SignedDuration = SignedDuration::from_mins(15);
 const DELETE_CLUSTER: Right = Right("delete postgresclusters");
 const DELETE_CLAIM: Right = Right("delete persistentvolumeclaims");
 const DELETE_LEASE: Right = Right("delete leases");
@@ -76,10 +79,17 @@ fn is_held(cluster: &PostgresCluster) -> bool {
 async fn delete_cluster(journal: &mut Journal, cluster: &PostgresCluster) -> Result<Progress> {
     let place = journal.place.clone();
     // With the same generation, the cluster has not run since its archive was judged, and still has `Retain`.
-    if json!(cluster.metadata.generation) != journal.original()?.object["metadata"]["generation"] {
+    if journal.original()?.edits_until(cluster) != Some(0) {
         return journal
             .give_up(format!("somebody has edited or started {} after its stop", place.name))
             .await;
+    }
+    let checked_at = journal.state.present.as_ref().map_or(Timestamp::MIN, |present| present.checked_at);
+    if Timestamp::now().duration_since(checked_at) > REPORT_HOLDS {
+        let why = format!(
+            "the archive was last checked at {checked_at}, which is too long ago; repeat the command"
+        );
+        return journal.give_up(why).await;
     }
     if !is_held(cluster) {
         return set_finalizer(&place, cluster, true).await;

@@ -33,13 +33,22 @@ pub(super) struct Place {
 }
 
 /// What the user has typed to choose the data.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Request {
     to: Option<String>,
     to_lsn: Option<String>,
     from_directory: Option<String>,
     repository: Option<String>,
+}
+
+/// How a command relates to the restore that is under way.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kinship {
+    Same,
+    /// It has the same relative time, but comes so much later that it may mean another moment.
+    SameWords,
+    Other,
 }
 
 /// What the next step does.
@@ -68,6 +77,8 @@ pub(super) struct Present {
     pub(super) repository: String,
     pub(super) directory: String,
     pub(super) lsn: String,
+    /// When the last primary saw that.
+    pub(super) checked_at: Timestamp,
 }
 
 /// Another machine's plugin may read this, so a new field needs a serde default.
@@ -78,18 +89,19 @@ pub(super) struct State {
     pub(super) stage: Stage,
     pub(super) request: Request,
     pub(super) restore: Restore,
+    pub(super) is_rehearsed: bool,
     /// Whether `restore` was changed after the deletion, so that the new cluster may still have the former one.
     pub(super) is_target_changed: bool,
     /// The UID of the PostgresCluster that is replaced.
     pub(super) old_uid: String,
     /// The UID of its successor.
     pub(super) new_uid: Option<String>,
+    /// Set from the moment that the cluster may be stopped.
     pub(super) original: Option<Original>,
-    /// The number of members, if the cluster was running and this restore stops it.
-    pub(super) stopped_instances: Option<i32>,
     pub(super) present: Option<Present>,
 }
 
+#[derive(Clone)]
 pub(super) struct Journal {
     pub(super) place: Place,
     metadata: ObjectMeta,
@@ -208,11 +220,11 @@ impl Journal {
             stage: Stage::Rehearse,
             request,
             restore,
+            is_rehearsed: false,
             is_target_changed: false,
             old_uid: cluster.object.uid().context("the cluster has no UID")?,
             new_uid: None,
             original: None,
-            stopped_instances: None,
             present: None,
         };
         let mut journal = Self { place, metadata, state };
@@ -267,20 +279,22 @@ impl Journal {
         self.metadata.uid.clone().unwrap_or_default()
     }
 
-    /// Whether the command asks for this restore.
-    pub(super) fn is_for(&self, request: &Request, arguments: &cli::Restore) -> bool {
+    pub(super) fn compare(&self, request: &Request, arguments: &cli::Restore) -> Kinship {
         let time =
             self.state.restore.target.as_ref().and_then(|target| target.time.as_ref()).map(|time| time.0);
-        if time.is_some() && arguments.to.as_ref().map(|to| to.time) == time {
-            return Request { to: None, ..request.clone() }
-                == Request { to: None, ..self.state.request.clone() };
-        }
+        let without_time = |request: &Request| Request { to: None, ..request.clone() };
         let began = self.metadata.creation_timestamp.as_ref().map_or(Timestamp::MIN, |time| time.0);
-        let is_forgotten = arguments.to.is_some()
-            && self.state.stopped_instances.is_none()
-            && self.state.stage.precedes_deletion()
-            && Timestamp::now().duration_since(began) > RELATIVE_TIME_HOLDS;
-        *request == self.state.request && !is_forgotten
+        let is_recent = Timestamp::now().duration_since(began) <= RELATIVE_TIME_HOLDS;
+        match &arguments.to {
+            Some(to)
+                if Some(to.time) == time && without_time(request) == without_time(&self.state.request) =>
+            {
+                Kinship::Same
+            }
+            _ if *request != self.state.request => Kinship::Other,
+            Some(_) if !is_recent => Kinship::SameWords,
+            _ => Kinship::Same,
+        }
     }
 
     /// The cluster that is replaced, if it still exists.
@@ -310,7 +324,11 @@ impl Journal {
     /// The target, in a form that the command takes.
     pub(super) fn target(&self) -> String {
         let target = self.state.restore.target.clone().unwrap_or_default();
-        target.time.map(|time| time.0.to_string()).or(target.lsn).unwrap_or_default()
+        target
+            .time
+            .map(|time| time.0.to_string())
+            .or(target.lsn)
+            .unwrap_or_else(|| "its first target".to_owned())
     }
 
     pub(super) fn way_back(&self) -> String {

@@ -39,6 +39,11 @@ pub(super) struct Original {
 }
 
 impl Original {
+    /// How often the spec of `cluster` has been written since this copy was made.
+    pub(super) fn edits_until(&self, cluster: &PostgresCluster) -> Option<i64> {
+        Some(cluster.metadata.generation? - self.object["metadata"]["generation"].as_i64()?)
+    }
+
     pub(super) async fn read(place: &Place, cluster: &PostgresCluster) -> Result<Self> {
         let name = &place.name;
         let mut object = json!(Right("get postgresclusters").call(place.untyped_api().get(name)).await?);

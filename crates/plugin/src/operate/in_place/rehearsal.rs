@@ -50,6 +50,7 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
                 "the rehearsal has not proved the target: {}",
                 restored.message
             );
+            journal.state.is_rehearsed = true;
             journal.step(Stage::Confirm, format!("the rehearsal has passed: {}", restored.message)).await
         }
         progress => Ok(progress),

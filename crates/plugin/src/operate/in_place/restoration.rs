@@ -2,13 +2,13 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::PostgresCluster;
-use api::conditions::types;
+use api::conditions::{reasons, types};
 use api::names::labels;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
 use serde_json::json;
 
-use super::journal::{Journal, Stage};
+use super::journal::{Journal, Request, Stage};
 use super::original::{list_claims, read_lease};
 use super::{is_deleted, is_made_for, manifest};
 use crate::members;
@@ -42,8 +42,8 @@ pub(super) async fn create(journal: &mut Journal) -> Result<Progress> {
         && read_lease(&place).await?.is_none();
     ensure!(
         is_free,
-        "a PostgresCluster {name}, its volumes or its Lease exist, which this restore has not noted; delete them, which \
-        destroys their data, and repeat the command; {}",
+        "a PostgresCluster {name}, its volumes or its Lease exist, which this restore has not made; if that cluster runs, \
+        end this restore with --in-place --cancel, and begin a new one if you need it; {}",
         journal.way_back()
     );
     let manifest = manifest::for_restore(journal.original()?, &journal.state.restore, &journal.uid());
@@ -58,8 +58,22 @@ pub(super) async fn follow(journal: &mut Journal) -> Result<Progress> {
     let name = journal.place.name.clone();
     let Some(cluster) = find_new(journal).await? else {
         journal.enter(Stage::Create).await?;
-        bail!("somebody has deleted the new {name}; repeat the command to create it again");
+        bail!(
+            "somebody has deleted or replaced the new {name}; if it is gone, repeat the command, and otherwise pass --cancel"
+        );
     };
+    let is_restored = cluster.status.as_ref().is_some_and(|it| it.restored.is_some());
+    let is_overtaken = members::condition(&cluster, types::RESTORE_SKIPPED)
+        .is_some_and(|it| it.reason == reasons::CHANGED_LATER);
+    if is_overtaken || (is_restored && journal.state.is_target_changed) {
+        // The next command then differs from this restore, so it finishes it and begins its own.
+        journal.state.request = Request::default();
+        journal.state.restore.target = None;
+        journal.enter(Stage::Tidy).await?;
+        bail!(
+            "{name} had already been restored to its first target; repeat the command to go to the new one"
+        );
+    }
     // Only a command with another target may overrule a correction that the user has made in the manifest.
     if journal.state.is_target_changed {
         let wanted = &journal.state.restore;

@@ -17,9 +17,9 @@ use crate::rights::Right;
 /// Finds what would fail after the deletion, while the cluster still runs.
 pub(super) async fn prepare(journal: &mut Journal) -> Result<Progress> {
     let cluster = journal.old_cluster().await?.object;
+    checks::ensure_running(&cluster)?;
     let original = read_and_try(journal, &cluster).await?;
     journal.state.original = Some(original);
-    journal.state.stopped_instances = Some(cluster.spec.instances).filter(|instances| *instances > 0);
     let line = format!("the ConfigMap {0}-restore has the manifest of {0}", journal.place.name);
     journal.step(Stage::Stop, line).await
 }
@@ -50,19 +50,21 @@ pub(super) async fn stop(journal: &mut Journal) -> Result<Progress> {
             .step(Stage::JudgeStop, format!("waiting until {name} has archived its last WAL"))
             .await;
     }
+    // The user's consent does not cover a cluster that was started again after an interruption.
     ensure!(
-        journal.state.stopped_instances == Some(instances),
-        "somebody has set spec.instances of {name} to {instances}"
+        journal.original()?.edits_until(&cluster.object) == Some(0),
+        "somebody has edited or started {name} meanwhile"
     );
     let annotations = json!({INSTANCES_BEFORE_STOP: instances.to_string()});
-    cluster.patch(json!({"metadata": {"annotations": annotations}, "spec": {"instances": 0}})).await?;
+    let metadata = json!({"annotations": annotations, "resourceVersion": cluster.object.resource_version()});
+    cluster.patch(json!({"metadata": metadata, "spec": {"instances": 0}})).await?;
     Ok(Progress::Step(format!("stopping {name}")))
 }
 
 pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     let handle = journal.old_cluster().await?;
     let cluster = &handle.object;
-    ensure!(cluster.spec.instances == 0, "somebody, such as a GitOps tool, has started {}", handle.name());
+    ensure_only_stopped(journal, cluster)?;
     match Progress::of_obstacle(cluster) {
         Some(Progress::Failed(why)) => bail!(why),
         Some(progress) => return Ok(progress),
@@ -74,6 +76,7 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
         return Ok(Progress::of_condition(cluster, types::PROGRESSING));
     }
     let cluster = &journal.old_cluster().await?.object;
+    ensure_only_stopped(journal, cluster)?;
     let mut original = read_and_try(journal, cluster).await?;
     let present = checks::find_present(cluster, &journal.state.restore, original.epoch)?;
     // The stop has made this plugin the manager of `spec.instances`.
@@ -84,6 +87,16 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     journal.state.present = Some(present);
     let line = format!("the repository {repository} has all data up to the stop; {}", journal.way_back());
     journal.step(Stage::Delete, line).await
+}
+
+/// After another edit, the primary's report could be about other repositories than the spec has.
+fn ensure_only_stopped(journal: &Journal, cluster: &PostgresCluster) -> Result<()> {
+    ensure!(
+        cluster.spec.instances == 0 && journal.original()?.edits_until(cluster) == Some(1),
+        "somebody has edited or started {} during its stop; suspend a GitOps tool, if there is one",
+        journal.place.name
+    );
+    Ok(())
 }
 
 pub(super) async fn undo(journal: &mut Journal, why: Option<String>) -> Result<Progress> {
@@ -101,7 +114,9 @@ pub(super) async fn undo(journal: &mut Journal, why: Option<String>) -> Result<P
         if is_held {
             return deletion::set_finalizer(&journal.place, &cluster, false).await;
         }
-        if let Some(instances) = journal.state.stopped_instances.filter(|_| cluster.spec.instances == 0) {
+        if let Some(Original { instances, .. }) =
+            journal.state.original.as_ref().filter(|_| cluster.spec.instances == 0)
+        {
             let annotations = json!({INSTANCES_BEFORE_STOP: null});
             let start = json!({"metadata": {"annotations": annotations}, "spec": {"instances": instances}});
             journal.place.handle(cluster).patch(start).await?;

@@ -167,6 +167,30 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     cluster.wait_until(world, "pg has stopped", HEAL_TIMEOUT, |seen| seen.pods().next().is_none()).await?;
     expect_unharmed(0, "--cancel", &["starting pg again", "keeps its data"]).await?;
 
+    // The files of the only backup vanish, as by a lifecycle rule, and the status does not show that yet.
+    let label =
+        wait_for_backup(world, &cluster).await?.repositories.remove(0).last_backup.context("no backup")?.name;
+    let removal =
+        format!("find /var/lib/kubelet/pods -path '*{directory}*/{label}/*' -type f -print -delete | grep .");
+    world.shell(&store::node(world, namespace).await?, &removal).await?;
+    expect_unharmed(1, &unrehearsed, &["no repository has a backup and all WAL", "starting pg again"])
+        .await?;
+    user.expect_words(0, "backup --type full", "is complete").await?;
+    let moment = wait_for_window(world, &cluster).await?;
+    let unrehearsed = format!("--to {moment} --no-rehearsal");
+
+    // Nobody looks at the store of a stopped cluster, so its report may be outdated.
+    user.expect(0, &["stop"]).await?;
+    user.expect_words(1, &format!("restore pg --in-place --yes {unrehearsed}"), "start it").await?;
+    user.expect(0, &["start"]).await?;
+    // An interrupted command's consent does not cover what the cluster has written after another start.
+    let mut stopping =
+        user.start(&["restore", "pg", "--in-place", "--yes", "--no-rehearsal", "--to", &moment])?;
+    stopping.wait_for("stopping pg").await?;
+    stopping.interrupt().await?;
+    user.expect(0, &["start"]).await?;
+    expect_unharmed(1, &unrehearsed, &["somebody has", "Nothing was deleted"]).await?;
+
     wait_for_backup(world, &cluster).await?;
     store::set_reachable(world, namespace, false).await?;
     expect_unharmed(1, &unrehearsed, &["no repository has a backup and all WAL", "starting pg again"])
@@ -174,7 +198,12 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     store::set_reachable(world, namespace, true).await?;
     expect_condition(world, &cluster, types::BACKUP_HEALTHY, "True", "").await?;
 
-    // The leader has made its daily check by now, so only the stop can find this gap.
+    // A leader checks its archive five seconds after its start, and then daily. So only the stop can find this gap.
+    wait::until("the leader has checked its archive", HANG_LIMIT, async || {
+        let is_old = sql(world, &cluster, "SELECT now() - pg_postmaster_start_time() > '20 s'").await?;
+        wait::when(is_old == "t", String::new)
+    })
+    .await?;
     let lost = archive_all(world, &cluster).await?;
     let object = world.api::<PostgresCluster>(namespace).get(&cluster.name).await?;
     ensure!(object.status.and_then(|it| it.backup).is_some_and(|it| it.repositories[0].gap.is_none()));
@@ -182,6 +211,18 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     let removal =
         format!("find /var/lib/kubelet/pods -path '*{directory}*' -name '{lost}-*' -print -delete | grep .");
     world.shell(&store::node(world, namespace).await?, &removal).await?;
-    expect_unharmed(1, &unrehearsed, &["Nothing was deleted"]).await?;
+    expect_unharmed(1, &unrehearsed, &["starting pg again", "Nothing was deleted"]).await?;
     world.remove_namespace(namespace).await
+}
+
+/// Returns a moment that the backups cover.
+async fn wait_for_window(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
+    wait::until("the window has begun", HANG_LIMIT, async || {
+        let from = wait_for_backup(world, cluster).await?.repositories.remove(0).restorable_from;
+        let now = leader_time(world, cluster).await?;
+        let has_begun =
+            from.is_some_and(|from| now.parse::<jiff::Timestamp>().is_ok_and(|now| from.0 <= now));
+        Ok(if has_begun { Ok(now) } else { Err(now) })
+    })
+    .await
 }
