@@ -20,6 +20,8 @@ const SHOWN_TO_BE_WIDER: &[&str] = &[
     "(has(self.configMap) ? 1 : 0) + (has(self.secret) ? 1 : 0) + (has(self.text) ? 1 : 0) == 1",
     // These rules concern only fields that no released version had.
     "!has(self.credentialsKeys) || !has(self.identity)",
+    "!has(self.optional) || !self.optional || !has(self.repositoryAsOf)",
+    "!has(self.bootstrap.restore) || !has(self.bootstrap.restore.repositoryAsOf) || has(self.bootstrap.restore.cluster) || !has(self.bootstrap.restore.repository) || !has(self.backup) || self.backup.repositories.all(it, it.name != self.bootstrap.restore.repository || !has(it.volume))",
     "!has(self.status) || !has(self.status.systemIdentifier) || (!has(self.spec.site) || !has(oldSelf.spec.site) || self.spec.site.name == oldSelf.spec.site.name)",
     "!has(self.__import__) || !has(self.restore) || (has(self.restore.optional) && self.restore.optional)",
     "!has(self.__import__) || self.init.database != 'postgres'",

@@ -237,7 +237,7 @@ mod tests {
         assert!(ensure_replaceable(&stopped(|_| {})).is_ok());
         for (part, field, value, words) in [
             ("spec", "deletionPolicy", json!("Delete"), "set Retain first"),
-            ("spec", "site", json!({"name": "east", "group": "shop"}), "two sites"),
+            ("spec", "site", json!({"name": "east", "partner": "west", "group": "shop"}), "two sites"),
             ("spec", "paused", json!(true), "paused"),
             ("spec", "version", json!(18), "major upgrade"),
             ("status", "pinned", json!({"version": 17, "agentImage": "", "oldestAgent": 4}), "too old"),
