@@ -36,4 +36,5 @@ mod side_cars;
 mod site_status;
 mod status;
 mod superuser;
+mod tuning;
 mod validate;

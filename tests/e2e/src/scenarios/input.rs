@@ -42,6 +42,14 @@ fn bad_specs() -> Vec<Case> {
             json!({"postgres": {"parameters": {"synchronous_standby_names": ""}}}),
             &["synchronous_standby_names", "set spec.durability instead"],
         ),
+        (
+            json!({"postgres": {"parameters": {"ssl_min_protocol_version": "TLSv1.3"}}}),
+            &["set spec.postgres.minTlsVersion instead"],
+        ),
+        (json!({"postgres": {"minTlsVersion": 1.3}}), &["minTlsVersion", "string"]),
+        (as_of(&json!({"optional": true})), &["excludes repositoryAsOf"]),
+        (as_of(&json!({})), &["repositoryAsOf", "a volume keeps none"]),
+        (as_of(&json!({"repositoryAsOf": "yesterday"})), &["repositoryAsOf: write a date"]),
         (json!({"postgres": {"parameters": {"work_mem": "1MB\nfsync = off"}}}), &["work_mem"]),
         (
             json!({"postgres": {"hba": ["everybody"]}}),
@@ -156,4 +164,12 @@ fn unexpected_outcome(change: &Value, pieces: &[&str], outcome: kube::Result<()>
         Err(kube::Error::Api(status)) if pieces.iter().all(|piece| status.message.contains(piece)) => None,
         Err(error) => Some(format!("{change}: expected {pieces:?} in: {error}")),
     }
+}
+
+/// A restore from an earlier state of a backup volume, with this change to `bootstrap.restore`.
+fn as_of(change: &Value) -> Value {
+    let mut restore = json!({"repository": "local", "repositoryAsOf": "2026-12-24T15:30:00Z"});
+    crate::cluster::merge(&mut restore, change);
+    let repository = json!({"name": "local", "encryptionSecret": "key", "volume": {"size": "1Gi"}});
+    json!({"backup": {"repositories": [repository]}, "bootstrap": {"restore": restore}})
 }
