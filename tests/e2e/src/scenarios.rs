@@ -415,7 +415,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::go_back_in_time(world)).side_by_side(),
     scenario!(long "restore-in-place", "the plugin goes back in time although it is killed after each step, and returns to the present", rig: true,
         |world| backup::in_place::go_back_and_return(world)).side_by_side(),
-    scenario!(long "restore-in-place-refusals", "a wrong target, a lost store, a gap and a cancellation delete nothing", rig: true,
+    scenario!(long "restore-in-place-refusals", "a wrong target, a lost store, a gap and a cancellation delete nothing; a failing restore turns back", rig: true,
         |world| backup::in_place::keep_data(world)).side_by_side(),
     scenario!(long "restore-deleted-backups", "all files of a locked bucket are deleted, and restored from their versions", rig: true,
         |world| backup::locked::restore_deleted_backups(world)).needing("image=minio mc").side_by_side(),

@@ -13,6 +13,8 @@ mod restoration;
 mod stopping;
 mod warning;
 
+use std::time::{Duration, Instant};
+
 use anyhow::{Context as _, Result, bail, ensure};
 use api::PostgresCluster;
 use kube::ResourceExt as _;
@@ -23,6 +25,9 @@ use crate::connection::Connection;
 use crate::outcome::Outcome;
 use crate::rights::CallError;
 use crate::{cli, terminal};
+
+/// The new cluster fails for a while if its backup volume's pod starts late, or until it has seen another target.
+const TOLERATED_FAILURE: Duration = Duration::from_secs(120);
 
 pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -> Result<Outcome> {
     let found = Journal::find(connection, &arguments.operation.cluster).await?;
@@ -147,6 +152,7 @@ async fn cancel(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcom
 async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outcome> {
     let what = format!("the restore of {}", place.name);
     let if_left = format!("{what} goes on only when you repeat this command");
+    let mut failing_since = None;
     follow_or_advise(&what, &if_left, arguments.operation.waiting, async || {
         let mut journal = place.journal().await?;
         let mut before = journal.clone();
@@ -159,7 +165,13 @@ async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outco
         {
             result = before.give_up(format!("{error:#}")).await;
         }
+        let failure = result.as_ref().ok().filter(|it| matches!(it, Progress::Failed(_)));
+        failing_since = failure.and(failing_since.or_else(|| Some(Instant::now())));
+        let may_pass = failing_since.is_some_and(|since| since.elapsed() < TOLERATED_FAILURE);
         match result {
+            Ok(Progress::Failed(why)) if before.state.stage == Stage::Restore && may_pass => {
+                Ok(Progress::Running(why))
+            }
             Err(error) if error.downcast_ref().is_some_and(CallError::is_conflict) => {
                 Ok(Progress::Running("an object has changed, and is read again".to_owned()))
             }

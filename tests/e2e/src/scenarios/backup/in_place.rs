@@ -212,7 +212,30 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
         format!("find /var/lib/kubelet/pods -path '*{directory}*' -name '{lost}-*' -print -delete | grep .");
     world.shell(&store::node(world, namespace).await?, &removal).await?;
     expect_unharmed(1, &unrehearsed, &["starting pg again", "Nothing was deleted"]).await?;
+    Box::pin(turn_back_after_deletion(world, &cluster, &user)).await?;
     world.remove_namespace(namespace).await
+}
+
+/// The store fails when the volumes are gone, and the user then asks for the present instead of the first target.
+async fn turn_back_after_deletion(world: &E2eWorld, cluster: &Cluster, user: &PluginUser) -> Result<()> {
+    user.expect_words(0, "backup --type full", "is complete").await?;
+    let moment = wait_for_window(world, cluster).await?;
+    sql(world, cluster, "INSERT INTO kept VALUES (3)").await?;
+    let mut first =
+        user.start(&["restore", "pg", "--in-place", "--yes", "--no-rehearsal", "--to", &moment])?;
+    let printed = first.wait_for("reserving the name").await?;
+    store::set_reachable(world, &cluster.namespace, false).await?;
+    first.wait_for("restoring pg to").await?;
+    first.interrupt().await?;
+
+    let way_back = printed.lines().find_map(|line| Some(line.split_once("run: kubectl matriarch ")?.1));
+    let way_back = format!("{} --yes", way_back.context("no way back is printed")?);
+    let mut second = user.start(&way_back.split(' ').collect::<Vec<_>>())?;
+    second.wait_for("changing the target").await?;
+    second.interrupt().await?;
+    store::set_reachable(world, &cluster.namespace, true).await?;
+    world.say(user.expect_words(0, &way_back, "the target was reached").await?);
+    ensure_rows(world, cluster, "1,2,3").await
 }
 
 /// Returns a moment that the backups cover.
