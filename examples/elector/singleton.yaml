@@ -73,7 +73,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: copy
-          image: matriarch:0.1.0
+          image: matriarch:0.2.0
           # The image has no shell, so the elector copies itself.
           command: [/usr/local/bin/matriarch-elector, __copy, /elector/matriarch-elector]
           volumeMounts:

@@ -60,7 +60,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: elector
-          image: matriarch:0.1.0
+          image: matriarch:0.2.0
           command: [/usr/local/bin/matriarch-elector]
           args:
             - --election=web

@@ -20,7 +20,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       initContainers:
         - name: proxy
-          image: matriarch:0.1.0 # the image of the Deployment pg-pgproxy
+          image: matriarch:0.2.0 # the image of the Deployment pg-pgproxy
           restartPolicy: Always # it starts before the application, and ends after it
           command: [/usr/local/bin/matriarch-proxy]
           args:

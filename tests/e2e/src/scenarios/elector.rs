@@ -167,7 +167,7 @@ async fn apply_example(world: &E2eWorld, namespace: &str) -> Result<()> {
     let file = world.tree.join("examples/elector/web.yaml");
     let text = std::fs::read_to_string(&file).with_context(|| format!("read {}", file.display()))?;
     let text =
-        text.replace("matriarch:0.1.0", "rig.test/matriarch:dev").replace("debian:13", "rig.test/pg:17");
+        text.replace("matriarch:0.2.0", "rig.test/matriarch:dev").replace("debian:13", "rig.test/pg:17");
     for document in text.split("\n---\n") {
         let mut object: Value = serde_yaml::from_str(document).context("parse the example")?;
         if object["kind"] == "RoleBinding" {
