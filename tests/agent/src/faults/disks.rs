@@ -1,8 +1,8 @@
 //! Tests three members of which one has a volume that goes back in time or damages a byte. Afterwards every
 //! member must have every acknowledged row.
 
-use std::fs::{self, File};
-use std::os::unix::fs::FileExt as _;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -28,6 +28,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_three("bad-page-standby", async |it| bad_page(it, "pg-1").await),
         on_three("bad-page-leader", async |it| bad_page(it, "pg-0").await),
         on_three("interrupted-repair", interrupted_repair),
+        on_three("refused-writes", refused_writes),
         on_three("restarted-agents", restarted_agents_do_not_wait),
     ];
     let short = [
@@ -80,6 +81,18 @@ async fn roll_back(cluster: &TestCluster, rolled_back: &[&str], lagging: Option<
     sleep(Duration::from_secs(5)).await;
     cluster.members.iter().filter(|it| !is_short(it)).for_each(LocalMember::start);
     wait_for_commits(cluster).await?;
+    verify_all(cluster).await
+}
+
+/// Not every broken volume answers with EIO: a stale mount of NFS gives ESTALE, and one of Ceph gives EACCES.
+async fn refused_writes(cluster: &TestCluster) -> Result<()> {
+    let probe = cluster.member("pg-1").layout.state_directory().join("probe");
+    until("the first probe", || fs::metadata(&probe).map(drop).map_err(|error| error.to_string())).await?;
+    fs::set_permissions(&probe, Permissions::from_mode(0o000))?;
+    wait_for_fault(cluster, "pg-1", Some("IoError")).await?;
+    ensure!(cluster.member("pg-1").log(true).contains("Permission denied"), "the log lacks the error");
+    fs::set_permissions(&probe, Permissions::from_mode(0o600))?;
+    wait_for_fault(cluster, "pg-1", None).await?;
     verify_all(cluster).await
 }
 

@@ -33,7 +33,7 @@ pub(in crate::reporting) fn add_to(
             "its volume completes no write; check the storage and the node".to_owned()
         }
         Some(Fault::IoError) => {
-            "its volume answers writes with an I/O error; check the storage and the node's kernel log"
+            "its volume answers writes with an I/O error; its log names the error; check the storage and the node's kernel log"
                 .to_owned()
         }
         Some(Fault::WalDamaged) => format!(
