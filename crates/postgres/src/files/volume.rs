@@ -86,6 +86,11 @@ impl VolumeUsage {
         })
         .await
     }
+
+    /// The free space that a second copy of the data needs. The margin is for the WAL that arrives meanwhile.
+    pub fn room_for_clone(self) -> u64 {
+        self.data + self.data / 5
+    }
 }
 
 #[cfg(test)]

@@ -38,6 +38,9 @@ const WIDE: &CStr = c"size=1g";
 /// Writes 230 MB.
 const WRITE_LARGE_TABLE: &str = "CREATE TABLE public.much (x text);
                     INSERT INTO public.much SELECT repeat('x', 1000) FROM generate_series(1, 200000)";
+/// Writes 115 MB.
+const WRITE_TABLE: &str =
+    "CREATE TABLE public.much AS SELECT repeat('x', 1000) FROM generate_series(1, 100000)";
 const TIMEOUT: Duration = Duration::from_secs(90);
 /// Elections count as over after this long without a new epoch. Several failed starts fit into this time.
 const QUIET_TIME: Duration = Duration::from_secs(12);
@@ -48,6 +51,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     vec![
         with_own_mounts("full::both-members", &[], scenario),
         with_own_mounts("full::clone", &[], clone_without_room),
+        with_own_mounts("full::shared-disk", &[], clone_on_shared_disk).with_kind("long"),
         with_own_mounts("full::reporting", pools::REPORTING, blocked_replay).with_kind("long"),
         with_own_mounts("full::shadow", pools::SHADOW, full_shadow).with_kind("long"),
     ]
@@ -123,6 +127,29 @@ async fn clone_without_room(cluster: &TestCluster) -> anyhow::Result<()> {
     until("the standby's return", || has_standby(cluster)).await?;
     println!("full volumes: cloned where two copies have no room");
     Ok(())
+}
+
+/// Others have filled most of the disk, as on a node of kind or k3s. A second copy still fits, so the old one must
+/// stay until the clone is complete.
+async fn clone_on_shared_disk(cluster: &TestCluster) -> anyhow::Result<()> {
+    let standby = cluster.member("pg-1");
+    mount("tmpfs", standby.layout.volume(), "tmpfs", MOUNT_FLAGS, WIDE)?;
+    let mut files_of_others = std::fs::File::create(standby.layout.volume().join("ballast"))?;
+    std::io::copy(&mut std::io::repeat(0).take(600 << 20), &mut files_of_others)?;
+    cluster.apply_settings(DEFAULT_SETTINGS);
+    cluster.member("pg-0").start();
+    wait_for_rows(cluster, 1).await?;
+    standby.start();
+    until("the standby", || has_standby(cluster)).await?;
+    standby.kill();
+    until("the leader alone", || !has_standby(cluster)).await?;
+    // The copy must last for longer than one look.
+    Session::open(&cluster.member("pg-0").layout, TIMEOUT).await?.batch("write much", WRITE_TABLE).await?;
+    remove_wal(cluster, "pg-0").await?;
+    standby.start();
+    until("the clone", || standby.layout.unfinished_data().exists()).await?;
+    anyhow::ensure!(standby.layout.data().join("PG_VERSION").exists(), "the old copy was removed first");
+    until("the standby's return", || has_standby(cluster)).await
 }
 
 async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {

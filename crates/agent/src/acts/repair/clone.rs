@@ -15,7 +15,7 @@ use postgres::command::basebackup::{
 };
 use postgres::command::controldata;
 use postgres::files::off_thread;
-use postgres::files::volume::VolumeSpace;
+use postgres::files::volume::{VolumeSpace, VolumeUsage};
 use postgres::wal::archiver;
 
 use super::clone_from_backup::{CloneSource, find_source, is_in_electorate, leader_position};
@@ -31,9 +31,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for reading a new copy's control file. It is long because the disk may still be flushing the copy,
 /// and a timeout would discard the copy.
 pub(crate) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
-
-/// If this percentage of the volume is free, the old directory and the new copy usually both fit.
-const FREE_PERCENT_FOR_TWO_COPIES: u64 = 50;
 
 pub(crate) async fn clone_to_empty_volume(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
@@ -64,7 +61,7 @@ pub(crate) async fn replace_by_clone(
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
     let mut record = ensure_replaceable(context, from).await?;
     finish_interrupted_removal(&context.server.layout).await?;
-    let mut has_room = free_percent(context).await? >= FREE_PERCENT_FOR_TWO_COPIES;
+    let mut has_room = may_fit_second_copy(&context.server.layout).await?;
     let old_tables = measure(context.server.layout.data().join("base")).await?;
     let source = Box::pin(find_source(context, &record, from, old_tables)).await;
     if source.as_ref().is_some_and(|source| source.comes_first(context)) {
@@ -164,9 +161,12 @@ async fn ensure_promising(
     Ok(context.memory.clones.ensure_promising(now, &context.config.size_field()).map(|()| now))
 }
 
-async fn free_percent(context: &Context) -> anyhow::Result<u64> {
-    let space = VolumeSpace::measure(&context.server.layout).await?;
-    Ok(space.free.saturating_mul(100) / space.size.max(1))
+/// The file system may be a node's disk, which others fill too. And if it compresses, the copy needs less than
+/// the sizes of its files, but never more than all that is in use.
+async fn may_fit_second_copy(layout: &postgres::Layout) -> anyhow::Result<bool> {
+    let space = VolumeSpace::measure(layout).await?;
+    let in_use = space.size.saturating_sub(space.free);
+    Ok(space.free >= in_use || space.free > VolumeUsage::of(layout).await?.room_for_clone())
 }
 
 /// After a crash, the member then clones again instead of starting a half-removed directory.

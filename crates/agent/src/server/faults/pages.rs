@@ -61,7 +61,6 @@ fn is_recent(at: i64) -> bool {
 
 async fn measure_room(server: &LocalServer) {
     if let (Ok(usage), Some(space)) = (VolumeUsage::of(&server.layout).await, server.volume.space()) {
-        // The margin is for the WAL that arrives during the clone.
-        server.faults.room.0.store(space.free > usage.data + usage.data / 5, Ordering::Relaxed);
+        server.faults.room.0.store(space.free > usage.room_for_clone(), Ordering::Relaxed);
     }
 }
