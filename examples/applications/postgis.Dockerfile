@@ -5,6 +5,8 @@ RUN <<EOF
 set -e
 mkdir -p /out/share/extension /out/lib /out/system
 cp -a /usr/share/postgresql/18/extension/postgis*.sql /out/share/extension
+# The update scripts load the module from PostgreSQL's own directory, where it is not.
+find /out/share/extension -type f -exec sed -i 's,[$]libdir/,,g' {} +
 cp -L /usr/share/postgresql/18/extension/postgis*.control /out/share/extension
 cp /usr/lib/postgresql/18/lib/postgis*.so /out/lib
 ldd /out/lib/*.so | awk '$2 == "=>" { print $3 }' | sort -u | xargs cp -L -t /out/system

@@ -348,6 +348,15 @@ each_major!(an_untrusted_extension_refuses_a_fixed_schema_of_the_databases_owner
     shop.sql("DROP SCHEMA maps").await;
     ensure_contents(&shop, "d", "shop", &with_extension("maps")).await.unwrap();
     shop.sql("SELECT FROM maps.layers").await;
+
+    std::fs::write(directory.join("loads.control"), "default_version = '1'\n").unwrap();
+    std::fs::write(directory.join("loads--1.sql"), "LOAD '$libdir/loads';").unwrap();
+    let refused =
+        ensure_contents(&shop, "d", "shop", &with_extension("loads")).await.unwrap_err().to_string();
+    assert!(
+        refused.contains("could not access file") && refused.contains("removed from its scripts"),
+        "{refused}"
+    );
 });
 
 each_major!(memberships_follow_the_resource_and_never_lead_to_a_superuser, async |lab| {

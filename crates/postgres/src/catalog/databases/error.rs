@@ -161,6 +161,12 @@ pub enum DatabasesError {
          spec.extensions, and add it again once its cause is gone, such as too little memory"
     )]
     CrashingExtension(String),
+    #[error(
+        "the script of the extension {name:?} does not find a file: {}; if it comes from spec.postgres.extensionImages, \
+         check that entry's paths, and build the image with `$libdir/` removed from its scripts",
+        describe_sql_error(.cause)
+    )]
+    ExtensionFileMissing { name: String, cause: SqlError },
     /// A role other than the superuser owns the extension's schema. That role could create malicious objects
     /// there, and the extension's script would use them.
     #[error(

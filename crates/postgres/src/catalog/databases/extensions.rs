@@ -262,8 +262,13 @@ impl Installer<'_> {
         // success or an ordinary error. After a crash, the reset itself fails and the attempt stays counted.
         let noted =
             count_attempts(session, uid, database, |begun| begun.retain(|other, _| other != name)).await;
-        outcome?;
-        noted.map(drop)
+        match outcome {
+            Err(cause) if cause.code() == Some(&SqlState::UNDEFINED_FILE) => {
+                Err(DatabasesError::ExtensionFileMissing { name: name.to_owned(), cause })
+            }
+            Err(other) => Err(other.into()),
+            Ok(()) => noted.map(drop),
+        }
     }
 }
 

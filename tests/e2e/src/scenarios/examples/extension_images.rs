@@ -12,6 +12,9 @@ use crate::wait;
 use crate::world::E2eWorld;
 
 const CHECK: &str = "SELECT public.ST_X(at) = 13 FROM public.places";
+/// PostGIS has one update script for all earlier versions, and calls them `ANY`.
+const UPDATE: &str =
+    "UPDATE pg_extension SET extversion = 'ANY' WHERE extname = 'postgis'; ALTER EXTENSION postgis UPDATE";
 
 fn listing(change: &Value) -> Value {
     let mut entry = json!({"name": "postgis", "major": 18, "image": POSTGIS, "libraryPaths": ["system"]});
@@ -44,6 +47,7 @@ pub(crate) async fn add_and_break(world: &E2eWorld) -> Result<()> {
         Ok(Ok(sql(world, &cluster, create).await?))
     })
     .await?;
+    sql(world, &cluster, UPDATE).await?;
     expect_condition(world, &cluster, types::PROGRESSING, "False", "").await?;
     let before = cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
 
