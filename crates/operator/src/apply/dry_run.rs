@@ -19,6 +19,7 @@ use k8s_openapi::{
 use kube::ResourceExt as _;
 use kubernetes::{CallError, Calls, ErrorClass, FieldManager};
 
+use super::ApplyError;
 use crate::{
     admission::{advise, fits_without},
     build::{DesiredCluster, DesiredMembers},
@@ -117,12 +118,30 @@ async fn find_set_refusal(
     // The API server refuses any change to a claim template, which says nothing about the pods (K13).
     wanted.spec.volume_claim_templates.clone_from(&existing.spec.volume_claim_templates);
     match calls.apply_dry_run(FieldManager::OPERATOR, &wanted).await {
-        Ok(accepted) => Ok((image_volumes(&accepted) < image_volumes(&wanted)).then(|| {
-            "the API server drops image volumes, which postgres.extensionImages needs; enable its feature ImageVolume".to_owned()
-        })),
+        Ok(accepted) => {
+            Ok(has_lost_image_volumes(&wanted, &accepted).then(|| ApplyError::NoImageVolumes.to_string()))
+        }
         Err(error) if is_about_the_object(&error) => Ok(Some(error.message())),
         Err(error) => Err(error),
     }
+}
+
+/// Refuses a new StatefulSet from which the API server would drop the image volumes. Its pods would run without their
+/// extensions, and would not be replaced once the feature is enabled.
+///
+/// # Errors
+/// The volumes would be dropped, or the API server refuses the StatefulSet.
+pub async fn check_image_volumes(calls: &Calls, new: &StatefulSet) -> Result<(), ApplyError> {
+    if image_volumes(new) == 0 {
+        return Ok(());
+    }
+    let accepted = calls.apply_dry_run(FieldManager::OPERATOR, new).await;
+    let accepted = accepted.map_err(|source| ApplyError::object::<StatefulSet>(&new.name_any(), source))?;
+    if has_lost_image_volumes(new, &accepted) { Err(ApplyError::NoImageVolumes) } else { Ok(()) }
+}
+
+fn has_lost_image_volumes(wanted: &StatefulSet, accepted: &StatefulSet) -> bool {
+    image_volumes(accepted) < image_volumes(wanted)
 }
 
 fn image_volumes(set: &StatefulSet) -> usize {

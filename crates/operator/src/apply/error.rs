@@ -12,6 +12,10 @@ pub enum ApplyError {
     /// The dry run gave no verdict, so it is unknown whether the API server accepts the new pod template.
     #[error("cannot check the new pod template with the API server")]
     DryRun { source: CallError },
+    #[error(
+        "the API server drops image volumes, which postgres.extensionImages needs; enable its feature ImageVolume, or remove that list"
+    )]
+    NoImageVolumes,
     #[error("cannot make certificates: {report}")]
     Certificates { report: String },
     #[error(
@@ -87,6 +91,7 @@ impl ApplyError {
             | Self::ClaimLeaving { .. }
             | Self::Gone { .. }
             | Self::RecordAppeared
+            | Self::NoImageVolumes
             | Self::BackupVolumeClass { .. }
             | Self::Settings(_) => None,
         }
@@ -97,6 +102,7 @@ impl ApplyError {
         let class = self.call().map(CallError::class);
         let reason = match self {
             Self::NameTaken { .. } | Self::LoginSecretTaken { .. } => reasons::NAME_TAKEN,
+            Self::NoImageVolumes => reasons::POD_TEMPLATE_REFUSED,
             Self::Certificates { .. }
             | Self::Finalizing { .. }
             | Self::LoadBalancerClass { .. }

@@ -30,6 +30,9 @@ pub(super) async fn apply_stateful_set(
         deletion.map_err(ApplyError::failed_to("replace the StatefulSet to change its claim template"))?;
         return Ok(false);
     }
+    if existing.is_none() {
+        super::dry_run::check_image_volumes(applier.calls(), wanted).await?;
+    }
     applier.apply(cluster, wanted).await.map(|_| true)
 }
 

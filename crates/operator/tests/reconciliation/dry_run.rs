@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use kubernetes::{CallError, Calls};
 use operator::{
-    apply::dry_run::find_refusal,
+    apply::dry_run::{check_image_volumes, find_refusal},
     build::{DesiredCluster, build, network_policy::OperatorPods},
     dereference::{objects::ObservedObjects, pool_id::PoolId},
     validate::validate,
@@ -124,4 +124,20 @@ async fn a_template_is_checked_while_the_cluster_is_stopped() {
     assert!(
         refusal.is_some_and(|it| it.pools == [PoolId::Default].into() && it.why.contains("per Container"))
     );
+}
+
+#[tokio::test]
+async fn a_new_stateful_set_must_keep_its_image_volumes() {
+    let without = desired("").members.stateful_set;
+    let mut with = without.clone();
+    let pod = with.spec.template.spec.as_mut().unwrap();
+    pod.volumes.as_mut().unwrap().push(parse(json!({"name": "postgis", "image": {"reference": "postgis"}})));
+
+    let (calls, requests) = api_server(200, "");
+    check_image_volumes(&calls, &without).await.unwrap();
+    check_image_volumes(&calls, &with).await.unwrap();
+    assert_only_dry_runs(&requests, 1);
+    let (calls, _) = fake_api(move |_| (200, json!(without)));
+    let (_, why) = check_image_volumes(&calls, &with).await.unwrap_err().refusal().unwrap();
+    assert!(why.contains("ImageVolume"), "{why}");
 }
