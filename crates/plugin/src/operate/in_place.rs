@@ -8,6 +8,7 @@ mod deletion;
 mod journal;
 mod manifest;
 mod original;
+mod putting_back;
 mod rehearsal;
 mod restoration;
 mod stopping;
@@ -192,6 +193,7 @@ async fn take_step(journal: &mut Journal) -> Result<Progress> {
         Stage::Create => Box::pin(restoration::create(journal)).await,
         Stage::Restore => restoration::follow(journal).await,
         Stage::Tidy => restoration::tidy(journal).await,
+        Stage::PutBack { why } => Box::pin(putting_back::advance(journal, &why)).await,
         Stage::Undo { why } => Box::pin(stopping::undo(journal, why)).await,
     }
 }

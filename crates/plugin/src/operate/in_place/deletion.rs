@@ -63,17 +63,30 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
         return Ok(progress);
     }
     match there {
-        Some(cluster) if is_held(&cluster) => set_finalizer(&place, &cluster, false).await,
-        Some(cluster) => Ok(Progress::Running(format!(
-            "waiting for the finalizers of {name}: {}",
-            cluster.finalizers().join(", ")
-        ))),
+        Some(cluster) => release_name(&place, &cluster).await,
         None => journal.step(Stage::Create, format!("the former {name} is gone")).await,
     }
 }
 
-fn is_held(cluster: &PostgresCluster) -> bool {
+/// Lets the deleted cluster vanish.
+pub(super) async fn release_name(place: &Place, cluster: &PostgresCluster) -> Result<Progress> {
+    if is_held(cluster) {
+        return set_finalizer(place, cluster, false).await;
+    }
+    let finalizers = cluster.finalizers().join(", ");
+    Ok(Progress::Running(format!("waiting for the finalizers of {}: {finalizers}", place.name)))
+}
+
+pub(super) fn is_held(cluster: &PostgresCluster) -> bool {
     cluster.finalizers().iter().any(|it| it == labels::IN_PLACE_RESTORE)
+}
+
+/// Says why the stopping primary's check of the archive no longer counts.
+fn why_check_is_outdated(journal: &Journal) -> Option<String> {
+    let checked_at = journal.state.present.as_ref().map_or(Timestamp::MIN, |present| present.checked_at);
+    (Timestamp::now().duration_since(checked_at) > REPORT_HOLDS).then(|| {
+        format!("the archive was last checked at {checked_at}, which is too long ago; repeat the command")
+    })
 }
 
 async fn delete_cluster(journal: &mut Journal, cluster: &PostgresCluster) -> Result<Progress> {
@@ -84,11 +97,7 @@ async fn delete_cluster(journal: &mut Journal, cluster: &PostgresCluster) -> Res
             .give_up(format!("somebody has edited or started {} after its stop", place.name))
             .await;
     }
-    let checked_at = journal.state.present.as_ref().map_or(Timestamp::MIN, |present| present.checked_at);
-    if Timestamp::now().duration_since(checked_at) > REPORT_HOLDS {
-        let why = format!(
-            "the archive was last checked at {checked_at}, which is too long ago; repeat the command"
-        );
+    if let Some(why) = why_check_is_outdated(journal) {
         return journal.give_up(why).await;
     }
     if !is_held(cluster) {
@@ -144,8 +153,8 @@ async fn release_service(
 
 /// Returns `None` once the noted volumes and the Lease are gone. The Lease goes last, because it shows whether a
 /// primary has run since the stop.
-async fn delete_data(journal: &Journal) -> Result<Option<Progress>> {
-    let place = &journal.place;
+async fn delete_data(journal: &mut Journal) -> Result<Option<Progress>> {
+    let place = &journal.place.clone();
     let original = journal.original()?;
     let lease = read_lease(place).await?.filter(|it| it.metadata.uid.as_ref() == Some(&original.lease_uid));
     let mut claims = list_claims(place, &place.name).await?;
@@ -158,6 +167,13 @@ async fn delete_data(journal: &Journal) -> Result<Option<Progress>> {
             place.name,
             labels::IN_PLACE_RESTORE
         );
+    }
+    let intact = claims.iter().filter(|it| it.metadata.deletion_timestamp.is_none()).count();
+    if intact == original.claims.len()
+        && let Some(why) = why_check_is_outdated(journal)
+    {
+        let line = "the restore cannot go on, and is taken back".to_owned();
+        return journal.step(Stage::PutBack { why }, line).await.map(Some);
     }
     if let Some(claim) = claims.iter().find(|it| it.metadata.deletion_timestamp.is_none()) {
         let name = claim.name_any();

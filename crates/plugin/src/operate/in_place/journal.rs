@@ -64,6 +64,10 @@ pub(super) enum Stage {
     Create,
     Restore,
     Tidy,
+    /// Takes back the deletion of the PostgresCluster, while all volumes still exist.
+    PutBack {
+        why: String,
+    },
     /// Takes back the stages before the deletion. There is no reason if the user has cancelled.
     Undo {
         why: Option<String>,
@@ -312,7 +316,7 @@ impl Journal {
     pub(super) async fn is_past_return(&self) -> Result<bool, CallError> {
         Ok(match self.state.stage {
             Stage::Delete => self.find_old().await?.is_none_or(|it| is_deleted(&it)),
-            Stage::Create | Stage::Restore | Stage::Tidy => true,
+            Stage::Create | Stage::Restore | Stage::Tidy | Stage::PutBack { .. } => true,
             _ => false,
         })
     }

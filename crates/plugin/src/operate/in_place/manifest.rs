@@ -45,6 +45,15 @@ fn raise(storage: &mut Value, least: Size) {
 
 /// `mark` is the UID of the journal.
 pub(super) fn for_restore(original: &Original, restore: &Restore, mark: &str) -> Value {
+    with_metadata(original, &spec_for_restore(original, restore), mark)
+}
+
+/// The manifest with which the cluster goes on as it was, because its volumes were not deleted.
+pub(super) fn for_former_volumes(original: &Original, mark: &str) -> Value {
+    with_metadata(original, &running_spec(original), mark)
+}
+
+fn with_metadata(original: &Original, spec: &Value, mark: &str) -> Value {
     let old = &original.object["metadata"];
     let mut annotations = old["annotations"].as_object().cloned().unwrap_or_default();
     // These are requests to the old cluster.
@@ -57,19 +66,24 @@ pub(super) fn for_restore(original: &Original, restore: &Restore, mark: &str) ->
             "name": old["name"], "namespace": old["namespace"], "labels": old["labels"],
             "ownerReferences": old["ownerReferences"], "annotations": annotations,
         },
-        "spec": spec_for_restore(original, restore),
+        "spec": spec,
     })
 }
 
-fn spec_for_restore(original: &Original, restore: &Restore) -> Value {
+fn running_spec(original: &Original) -> Value {
     let mut spec = original.object["spec"].clone();
     spec["instances"] = json!(original.instances);
-    // The operator's defaults may be newer by now.
-    spec["version"] = json!(original.version);
-    spec["image"] = json!(original.image);
     if original.has_network_superuser {
         spec["postgres"]["superuserLogin"] = json!("network");
     }
+    spec
+}
+
+fn spec_for_restore(original: &Original, restore: &Restore) -> Value {
+    let mut spec = running_spec(original);
+    // The operator's defaults may be newer by now.
+    spec["version"] = json!(original.version);
+    spec["image"] = json!(original.image);
     raise(&mut spec["storage"], original.volume_size);
     for storage in items(&mut spec, "/pools").filter_map(|pool| pool.get_mut("storage")) {
         raise(storage, original.volume_size);

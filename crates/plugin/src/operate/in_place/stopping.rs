@@ -105,7 +105,7 @@ pub(super) async fn undo(journal: &mut Journal, why: Option<String>) -> Result<P
     }
     let name = journal.place.name.clone();
     if let Some(cluster) = journal.find_old().await? {
-        let is_held = cluster.finalizers().iter().any(|it| it == api::names::labels::IN_PLACE_RESTORE);
+        let is_held = deletion::is_held(&cluster);
         if is_held && is_deleted(&cluster) {
             return journal
                 .step(Stage::Delete, format!("{name} is already deleted, so the restore goes on"))

@@ -192,6 +192,15 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     expect_unharmed(1, &unrehearsed, &["somebody has", "Nothing was deleted"]).await?;
 
     wait_for_backup(world, &cluster).await?;
+    let mut deleting =
+        user.start(&["restore", "pg", "--in-place", "--yes", "--no-rehearsal", "--to", &moment])?;
+    deleting.wait_for("deleting the PostgresCluster").await?;
+    deleting.interrupt().await?;
+    age_check_of_archive(world, namespace).await?;
+    expect_unharmed(1, &unrehearsed, &["too long ago", "on its former volumes"]).await?;
+    ensure_manifest_applies(world, &cluster).await?;
+
+    wait_for_backup(world, &cluster).await?;
     store::set_reachable(world, namespace, false).await?;
     expect_unharmed(1, &unrehearsed, &["no repository has a backup and all WAL", "starting pg again"])
         .await?;
@@ -214,6 +223,16 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     expect_unharmed(1, &unrehearsed, &["starting pg again", "Nothing was deleted"]).await?;
     Box::pin(turn_back_after_deletion(world, &cluster, &user)).await?;
     world.remove_namespace(namespace).await
+}
+
+/// Makes the journal look as after an interruption of a day.
+async fn age_check_of_archive(world: &E2eWorld, namespace: &str) -> Result<()> {
+    let maps = world.api::<ConfigMap>(namespace);
+    let journal = json!(maps.get("pg-restore").await?.data);
+    let mut state: Value = serde_json::from_str(journal["restore.json"].as_str().context("no journal")?)?;
+    state["present"]["checkedAt"] = json!(jiff::Timestamp::now() - jiff::SignedDuration::from_hours(24));
+    let patch = Patch::Merge(json!({"data": {"restore.json": state.to_string()}}));
+    Ok(maps.patch("pg-restore", &PatchParams::default(), &patch).await.map(drop)?)
 }
 
 /// The store fails when the volumes are gone, and the user then asks for the present instead of the first target.
