@@ -13,6 +13,7 @@ use crate::cluster::{Cluster, FORM_TIMEOUT};
 use crate::faults::Fault;
 use crate::scenarios::failover::{run_fault_on, switch_over};
 use crate::steps::{expect_condition, restricted_pod_spec};
+use crate::walkthrough::ManualWalkthrough;
 use crate::world::{E2eWorld, merge_patch};
 
 /// Fails if the emptiest node attracts several members, or if a cluster on one node does not work or say so.
@@ -82,6 +83,29 @@ async fn lose_leaders_zone(world: &E2eWorld) -> Result<()> {
     cluster.patch(world, &json!({"spec": {"durability": {"acrossZones": true}}})).await?;
     expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "True", "").await?;
     run_fault_on(world, &cluster, Fault::NodePower, 4).await
+}
+
+/// Fails if the manual's required spread lets two members share a zone, or does not go on when a third zone appears.
+pub(crate) async fn required_spread(world: &E2eWorld) -> Result<()> {
+    let outcome = Box::pin(wait_for_third_zone(world)).await;
+    outcome.and(label_zones(world, false).await)
+}
+
+async fn wait_for_third_zone(world: &E2eWorld) -> Result<()> {
+    label_zones(world, true).await?;
+    let in_first_zone = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "zone-node1"}}});
+    merge_patch(&Api::<Node>::all(world.client.clone()), "node3", &in_first_zone).await?;
+    let page = include_str!("../../../../docs/reference/placement.md");
+    let spread = ManualWalkthrough::new(world, &[page]).await?.yaml("minDomains")?;
+    let cluster = Cluster::minimal(world, &world.namespace("spread").await?, &spread).await?;
+    expect_condition(world, &cluster, types::READY, "True", "").await?;
+    expect_condition(world, &cluster, types::DEGRADED, "True", "topology spread constraints").await?;
+
+    label_zones(world, true).await?;
+    let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    let zones: BTreeSet<_> = seen.members.iter().map(|member| &member.node).collect();
+    ensure!(zones.len() == 3, "members share a zone: {seen}");
+    Ok(())
 }
 
 async fn label_zones(world: &E2eWorld, has_zones: bool) -> Result<()> {
