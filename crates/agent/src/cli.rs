@@ -6,6 +6,7 @@ pub mod install;
 mod record_export;
 pub mod restore_command;
 pub mod run;
+pub mod time_zones;
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
@@ -28,6 +29,9 @@ pub struct AgentCli {
 pub enum AgentMode {
     /// Copies the agent into the pod (init container).
     Install(install::Install),
+    /// Copies the image's time zones, and adds their old names (init container).
+    #[command(name = api::names::TIME_ZONES_COMMAND)]
+    TimeZones(time_zones::TimeZones),
     /// PID 1 of the database's container: runs the agent and PostgreSQL.
     Supervise(SupervisorConfig),
     /// Runs the agent itself. Only the supervisor starts this command.
@@ -65,6 +69,10 @@ impl AgentCli {
             AgentMode::Install(install) => {
                 telemetry::init()?;
                 install::install(&install)
+            }
+            AgentMode::TimeZones(zones) => {
+                telemetry::init()?;
+                time_zones::complete(&zones)
             }
             // The supervisor must never block, so it does not use `telemetry`, whose log writes can block.
             AgentMode::Supervise(config) => supervisor::run(config).context("cannot supervise"),

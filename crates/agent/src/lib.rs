@@ -2,6 +2,7 @@
 //!
 //! The binary has these subcommands:
 //! - `install` copies the binary into the pod.
+//! - `time-zones` copies the time zones of PostgreSQL's image, and adds their old names.
 //! - `run` is the agent itself, which takes part in the election and controls PostgreSQL.
 //! - `supervise` is the supervisor (PID 1), which keeps working when the agent is broken. It holds the
 //!   volume's lock, answers the liveness probe, and kills every PostgreSQL process when the agent does not

@@ -174,6 +174,7 @@ capabilities! {
     CredentialsKeys: 5, Reported, "read the credentials for S3 from keys that you name", ["backup.repositories.s3.credentialsKeys"];
     Tuning: 5, Replaced, "derive settings from its memory", ["postgres.tuning: auto"];
     MinTlsVersion: 5, Reported, "require TLS 1.3", ["postgres.minTlsVersion: 1.3"];
+    OldTimeZones: 5, Awaited, "accept the old names of time zones, such as `US/Eastern`, if the image lacks them", [];
     RepositoryAsOf: 5, Unaffected, "restore from earlier versions of a bucket", ["bootstrap.restore.repositoryAsOf"];
 }
 

@@ -22,6 +22,10 @@ pub const NEXT_CONTAINER: &str = "next";
 pub const NEXT_COMMAND: &str = "next";
 /// The init container that copies the agent into the pod.
 pub const INSTALL_CONTAINER: &str = "install-agent";
+/// The init container that adds the old names of time zones to those of PostgreSQL's image.
+pub const TIME_ZONES_CONTAINER: &str = "matriarch-time-zones";
+/// The agent's subcommand that [`TIME_ZONES_CONTAINER`] runs.
+pub const TIME_ZONES_COMMAND: &str = "time-zones";
 /// The environment variable that has the name of a member's pool. It is unset in the default pool.
 pub const POOL_VARIABLE: &str = "MATRIARCH_POOL";
 /// The environment variable that has the role of a member's pool. It is unset in the default pool.

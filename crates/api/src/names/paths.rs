@@ -28,6 +28,10 @@ pub const GROUP: &str = "/matriarch/etc/group";
 /// The generated `nsswitch.conf`, mounted over `/etc/nsswitch.conf` in containers that run pgBackRest.
 /// pgBackRest uses its own C library, and this file stops that library from loading the image's NSS modules.
 pub const NSSWITCH: &str = "/matriarch/etc/nsswitch.conf";
+/// The time zones of PostgreSQL's image.
+pub const TIME_ZONES_IN_IMAGE: &str = "/usr/share/zoneinfo";
+/// A copy of these with the old names added, mounted over [`TIME_ZONES_IN_IMAGE`].
+pub const TIME_ZONES: &str = "/matriarch/etc/zoneinfo";
 /// An in-memory volume. Certificates and keys are copied here with mode 0600 (K10).
 pub const TLS: &str = "/matriarch/tls";
 /// The directory of PostgreSQL's Unix socket.

@@ -41,6 +41,7 @@ use crate::{
 
 pub(super) mod extension_images;
 mod next;
+pub(super) mod time_zones;
 mod token;
 mod tuning;
 
@@ -76,6 +77,7 @@ pub fn template(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodTemplate
         template.merge_from(patch.clone());
     }
     tuning::add_to(template.spec.get_or_insert_default(), cluster, pool);
+    time_zones::add_to(template.spec.get_or_insert_default(), cluster);
     // The scheduler ignores all spread constraints on a node that lacks one of their labels, such as a zone.
     let affinity = template.spec.get_or_insert_default().affinity.get_or_insert_default();
     affinity.pod_anti_affinity.get_or_insert_with(|| avoid_nodes_of([(100, spread_selector(cluster, pool))]));
@@ -261,7 +263,6 @@ fn postgres_container(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Conta
 }
 
 fn postgres_mounts(cluster: &ValidatedCluster) -> Vec<VolumeMount> {
-    let read_only = |volume, path: &str| VolumeMount { read_only: Some(true), ..mount(volume, path) };
     // The init container generates these files.
     let etc_file = |name: &str| VolumeMount {
         sub_path: Some(name.to_owned()),
@@ -418,4 +419,8 @@ pub(super) fn empty(name: &str, medium: Option<&str>) -> Volume {
 
 pub(super) fn mount(volume: &str, path: &str) -> VolumeMount {
     VolumeMount { name: volume.to_owned(), mount_path: path.to_owned(), ..VolumeMount::default() }
+}
+
+fn read_only(volume: &str, path: &str) -> VolumeMount {
+    VolumeMount { read_only: Some(true), ..mount(volume, path) }
 }

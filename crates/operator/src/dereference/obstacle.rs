@@ -149,7 +149,8 @@ fn of_container(pod: &Pod, container: &ContainerStatus) -> Option<PodObstacle> {
     let volumes = pod.spec.iter().flat_map(|spec| spec.volumes.iter().flatten());
     let mounted =
         volumes.filter_map(|it| it.image.as_ref()?.reference.as_ref()).find(|it| message.contains(*it));
-    let (name, image) = (&container.name, mounted.unwrap_or(&container.image));
+    let image = mounted.unwrap_or(&container.image);
+    let name = owner_of_image(container);
     let reason = waiting.reason.as_deref()?;
     Some(match reason {
         "ErrImagePull" | "ImagePullBackOff" | "RegistryUnavailable" | "ImageInspectError" => {
@@ -165,13 +166,18 @@ fn of_container(pod: &Pod, container: &ContainerStatus) -> Option<PodObstacle> {
         "InvalidImageName" => PodObstacle::Template(format!("{name}: {image} is not the name of an image")),
         "CreateContainerConfigError" => {
             let detail = message.lines().next().unwrap_or_default();
-            PodObstacle::Template(format!("{name}: {reason}: {detail}"))
+            PodObstacle::Template(format!("{}: {reason}: {detail}", container.name))
         }
         "CrashLoopBackOff" | "CreateContainerError" | "RunContainerError" => {
-            PodObstacle::Template(format!("{name}: {reason}"))
+            PodObstacle::Template(format!("{}: {reason}", container.name))
         }
         _ => return None,
     })
+}
+
+/// The init container for time zones is the first to need PostgreSQL's image, but users know that as `postgres`.
+fn owner_of_image(container: &ContainerStatus) -> &str {
+    if container.name == names::TIME_ZONES_CONTAINER { names::CONTAINER } else { &container.name }
 }
 
 /// Part of the scheduler's message when a pod's claim should get a volume at once (mode `Immediate`) but has
@@ -219,7 +225,11 @@ fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option
             container.state.as_ref().is_some_and(|state| state.waiting.is_some())
         };
         let next = containers(pod).find(is_waiting)?;
-        return Some(PodObstacle::Waiting(format!("{}: waits for image {}", next.name, next.image)));
+        return Some(PodObstacle::Waiting(format!(
+            "{}: waits for image {}",
+            owner_of_image(next),
+            next.image
+        )));
     }
     let Some(warning) = observed.warnings.get(pod.metadata.name.as_deref()?) else {
         return Some(PodObstacle::Waiting("waits for its volumes".to_owned()));

@@ -36,5 +36,6 @@ mod side_cars;
 mod site_status;
 mod status;
 mod superuser;
+mod time_zones;
 mod tuning;
 mod validate;

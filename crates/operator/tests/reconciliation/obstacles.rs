@@ -22,6 +22,14 @@ pub(crate) fn waiting_container(reason: &str, message: &str) -> Value {
 }
 
 #[test]
+fn postgres_is_named_although_an_init_container_first_misses_its_image() {
+    let mut container = waiting_container("ErrImagePull", "not found");
+    container["name"] = json!(api::names::TIME_ZONES_CONTAINER);
+    let found = obstacle(&json!({"phase": "Pending", "initContainerStatuses": [container]}), None);
+    assert_eq!(found, Some(PodObstacle::Template("postgres: cannot pull image r/p:1".to_owned())));
+}
+
+#[test]
 fn k12_only_an_image_that_does_not_exist_is_a_mistake_in_the_template() {
     let pull = |reason: &str, message: &str| {
         let containers = [waiting_container(reason, message)];

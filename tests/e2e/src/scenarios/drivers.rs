@@ -3,6 +3,7 @@
 
 mod pools;
 mod programs;
+mod time_zones;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,6 +14,7 @@ use serde_json::json;
 
 pub(crate) use self::pools::{recover, write_during};
 use self::programs::{DriverPod, container};
+pub(crate) use self::time_zones::connect_with_old_names;
 use crate::cluster::FORM_TIMEOUT;
 use crate::world::E2eWorld;
 

@@ -153,7 +153,7 @@ async fn wait_for_agents(world: &E2eWorld, cluster: &Cluster, instances: usize, 
     wait::until(&format!("all agents are {tag}"), FORM_TIMEOUT * 2, async || {
         let pods = world.api::<Pod>(&cluster.namespace).list(&members).await?;
         let images: Vec<_> =
-            pods.into_iter().filter_map(|pod| pod.spec?.init_containers?.pop()?.image).collect();
+            pods.into_iter().filter_map(|pod| pod.spec?.init_containers?.into_iter().next()?.image).collect();
         let tagged = images.iter().filter(|image| image.ends_with(tag)).count();
         wait::when(tagged == instances, || format!("{images:?}"))
     })

@@ -1,7 +1,7 @@
 //! Mounts `spec.postgres.extensionImages`, and keeps the members from using them until all have them.
 
 use api::{ExtensionImage, MemberSettings, PostgresClusterSpec, names};
-use k8s_openapi::api::core::v1::{EnvVar, ImageVolumeSource, PodSpec, Volume, VolumeMount};
+use k8s_openapi::api::core::v1::{EnvVar, ImageVolumeSource, PodSpec, Volume};
 use kube::ResourceExt as _;
 use postgres::files::extension_images::{ExtensionImages, MountedImage, VARIABLE};
 
@@ -24,7 +24,7 @@ pub(super) fn add_to(pod: &mut PodSpec, spec: &PostgresClusterSpec) {
     container.env.get_or_insert_default().push(EnvVar { name: VARIABLE.to_owned(), value, value_from: None });
     for entry in entries {
         let name = format!("extension-{}-{}", entry.major, entry.name);
-        let mount = VolumeMount { read_only: Some(true), ..super::mount(&name, &mounted(entry).root) };
+        let mount = super::read_only(&name, &mounted(entry).root);
         container.volume_mounts.get_or_insert_default().push(mount);
         let image = ImageVolumeSource {
             reference: Some(entry.image.clone()),

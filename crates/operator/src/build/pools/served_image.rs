@@ -7,7 +7,7 @@ use api::names::{CONTAINER, labels};
 use k8s_openapi::api::core::v1::{PodSpec, PodTemplateSpec};
 
 use crate::{
-    build::pod::extension_images,
+    build::pod::{extension_images, time_zones},
     dereference::{
         ObservedCluster, major_upgrade::hash_without_next, pool_facts::PoolFacts,
         template_memory::TemplateMemory,
@@ -59,6 +59,7 @@ fn with_image(mut good: PodTemplateSpec, image: &str, wanted: &PodSpec) -> Optio
     if container.image.replace(image.to_owned()).as_deref() == Some(image) {
         return None;
     }
+    time_zones::set_image(pod, image);
     // The image may need these to be pulled.
     for secret in wanted.image_pull_secrets.iter().flatten() {
         let secrets = pod.image_pull_secrets.get_or_insert_default();

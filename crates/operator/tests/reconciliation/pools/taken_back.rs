@@ -208,6 +208,7 @@ fn a_rollback_keeps_the_image_with_which_the_primary_has_served() {
     for pod in &model.objects.pods {
         let container = json!(pod)["spec"]["containers"][0].clone();
         assert_eq!(container["image"], IMAGE);
+        assert_eq!(json!(pod)["spec"]["initContainers"][1]["image"], IMAGE);
         assert_ne!(container["resources"]["requests"]["cpu"], "7");
     }
 }
