@@ -131,6 +131,12 @@ pub(crate) fn s3_server(cache: &Cache) -> Result<PathBuf> {
     Ok(module.ensure(cache)?.join("versitygw"))
 }
 
+/// The datastore of k3s, which answers like etcd.
+pub(crate) fn kine(cache: &Cache) -> Result<PathBuf> {
+    let files = module!("kine", "go.mod", "go.sum");
+    Ok(GoModule::new("kine", files, &[("kine", "github.com/k3s-io/kine")]).ensure(cache)?.join("kine"))
+}
+
 /// A program that judges an object as Helm, Flux and Argo CD do.
 pub(crate) fn health_judge(cache: &Cache) -> Result<PathBuf> {
     let files = module!("health", "go.mod", "go.sum", "main.go");

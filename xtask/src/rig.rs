@@ -16,6 +16,7 @@ mod node;
 mod pki;
 mod process;
 mod relay;
+mod stand_in;
 mod started;
 mod status;
 mod up;

@@ -16,6 +16,7 @@ use rustix::mount::{MountFlags, MountPropagationFlags};
 use rustix::process::WaitOptions;
 
 use super::layout::{RigLayout, RigNode, VOLUMES_IN_NODE, host_cgroup};
+use super::stand_in::StandIn;
 use super::{cgroup, process};
 use crate::command::{self, wait_until};
 
@@ -33,13 +34,17 @@ pub(crate) fn run(
     ensure!(std::process::id() == 1, "only the first process of a node boots it");
     // `join` writes the PID to `cgroup.procs`, where 0 means the calling process, in any PID namespace.
     cgroup::join(&host_cgroup(), 0)?;
+    let setup = layout.setup()?.context("the rig has no setup")?;
     mount_file_systems(layout, node)?;
+    if setup.stand_in == Some(StandIn::Talos) {
+        rustix::mount::mount_remount("/var/lib/kubelet", MountFlags::BIND | MountFlags::NOEXEC, "")
+            .context("forbidding programs in the kubelet's directory")?;
+    }
     mount_disks()?;
     rustix::system::sethostname(node.name().as_bytes()).context("naming the node")?;
 
     let home = layout.node(node);
     let name = node.name();
-    let stack = layout.setup()?.context("the rig has no setup")?.stack;
     let kubeconfig = layout.inner_kubeconfig(&name);
     let component = |program: &Path, arguments: &[String], log: &str| Component {
         program: program.to_owned(),
@@ -53,7 +58,7 @@ pub(crate) fn run(
         format!("--config={}", file("kubelet.json")),
         format!("--kubeconfig={}", kubeconfig.display()),
         format!("--hostname-override={name}"),
-        format!("--node-ip={}", stack.join(|family| family.node(node.0))),
+        format!("--node-ip={}", setup.stack.join(|family| family.node(node.0))),
     ];
     let components = [
         component(

@@ -13,6 +13,7 @@ use super::addresses::Family;
 use super::layout::{API_PORT, RigLayout, Setup, VOLUMES_IN_NODE, control_netns, write};
 use super::net;
 use super::process::{self, Service};
+use super::stand_in::{self, StandIn};
 use crate::golang::{NodePrograms, RigPrograms};
 use crate::{checkout, command};
 
@@ -50,6 +51,9 @@ pub(crate) fn ensure(layout: &RigLayout, setup: &Setup) -> Result<()> {
     }
     start(layout, "scheduler", scheduler(layout, programs))?;
     apply(layout, programs, &objects(&setup.stack.first()))?;
+    if setup.stand_in == Some(StandIn::Autopilot) {
+        apply(layout, programs, &stand_in::autopilot_policy())?;
+    }
     start(layout, "coredns", coredns(layout, programs, setup)?)?;
     start(layout, "provisioner", provisioner(layout, programs.for_nodes()?))
 }
@@ -111,6 +115,16 @@ fn relay(layout: &RigLayout, setup: &Setup) -> Result<()> {
 }
 
 fn etcd(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Vec<String> {
+    if setup.stand_in == Some(StandIn::K3s) {
+        // These parameters are kine's defaults, which a path of our own would replace.
+        let parameters = "_journal_mode=WAL&_busy_timeout=30000&_synchronous=NORMAL&_txlock=immediate";
+        return vec![
+            text(&programs.etcd),
+            format!("--endpoint=sqlite://{}?{parameters}", text(&layout.path(stand_in::KINE_DATABASE))),
+            "--listen-address=127.0.0.1:2379".into(),
+            "--metrics-bind-address=0".into(),
+        ];
+    }
     let mut command = vec![
         text(&programs.etcd),
         format!("--data-dir={}", text(&layout.path("etcd"))),
@@ -138,7 +152,7 @@ fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Resul
     // exception, because our admission policies are tested there. The plugin would refuse some requests of
     // those tests before the policies see them.
     let owner_check = if setup.nodes == 0 { "" } else { ",OwnerReferencesPermissionEnforcement" };
-    Ok(vec![
+    let mut command = vec![
         text(&programs.kube),
         "kube-apiserver".into(),
         "--etcd-servers=http://127.0.0.1:2379".into(),
@@ -171,7 +185,10 @@ fn apiserver(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Resul
         format!("--audit-log-path={}", text(&layout.path("log/audit.log"))),
         "--audit-log-maxsize=1000".into(),
         "--audit-log-maxbackup=1".into(),
-    ])
+    ];
+    command
+        .extend(setup.stand_in.into_iter().flat_map(StandIn::api_server_options).map(|it| (*it).to_owned()));
+    Ok(command)
 }
 
 fn controller_manager(layout: &RigLayout, programs: &RigPrograms) -> Vec<String> {

@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use serde::{Deserialize, Serialize};
 
 use super::addresses::{Stack, V4};
+use super::stand_in::StandIn;
 use crate::cache::Cache;
 use crate::golang::RigPrograms;
 
@@ -108,6 +109,8 @@ pub(crate) struct Setup {
     pub(crate) stack: Stack,
     /// The DNS domain of Services.
     pub(crate) domain: String,
+    #[serde(default)]
+    pub(crate) stand_in: Option<StandIn>,
     /// Whether etcd calls fsync.
     pub(crate) fsync: bool,
     /// The port on 127.0.0.1 that the relay forwards to the API server.

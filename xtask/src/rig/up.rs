@@ -13,6 +13,7 @@ use rustix::process::Signal;
 
 use super::addresses::Stack;
 use super::layout::{MAX_NODES, RigLayout, RigNode, Setup, host_cgroup};
+use super::stand_in::StandIn;
 use super::{api_faults, cgroup, control, down, net, node, pki, process, relay, status};
 use crate::cache::Cache;
 use crate::command;
@@ -37,6 +38,9 @@ pub(crate) struct UpArguments {
     /// The DNS domain of Services [default: cluster.local, or that of the running rig].
     #[arg(long)]
     cluster_domain: Option<String>,
+    /// Imitate one trait of this platform [default: none, or that of the running rig].
+    #[arg(long, value_enum)]
+    stand_in: Option<StandIn>,
     /// Let etcd call fsync, which the failover benchmarks need.
     #[arg(long)]
     fsync: bool,
@@ -108,15 +112,31 @@ fn prepare(layout: &RigLayout, wanted: &UpArguments) -> Result<Setup> {
     ensure!(nodes <= MAX_NODES, "at most {MAX_NODES} nodes, not {nodes}");
     let kubernetes = wanted.kubernetes.clone().unwrap_or_else(|| default_kubernetes().to_owned());
     packages::ensure_installed()?;
-    let RigParts { programs, images } = match &wanted.parts {
+    let RigParts { mut programs, images } = match &wanted.parts {
         Some(file) => serde_json::from_slice(&std::fs::read(file)?).context("reading the rig's parts")?,
         None => RigParts::build(layout.cache(), &kubernetes, nodes)?,
     };
+    let stand_in = wanted.stand_in;
+    ensure!(stand_in.is_none() || nodes > 0, "a stand-in needs a node");
+    if stand_in == Some(StandIn::K3s) {
+        programs.etcd = crate::golang::kine(layout.cache())?;
+    }
     let relay_port = relay::choose_port()?;
     let stack = wanted.ip_family.unwrap_or_default();
     let domain = wanted.cluster_domain.clone().unwrap_or_else(|| "cluster.local".to_owned());
     let fsync = wanted.fsync;
-    Ok(Setup { nodes, kubernetes, stack, domain, fsync, relay_port, programs, images, complete: false })
+    Ok(Setup {
+        nodes,
+        kubernetes,
+        stack,
+        domain,
+        stand_in,
+        fsync,
+        relay_port,
+        programs,
+        images,
+        complete: false,
+    })
 }
 
 fn check_matches(setup: &Setup, wanted: &UpArguments) -> Result<()> {
@@ -124,12 +144,13 @@ fn check_matches(setup: &Setup, wanted: &UpArguments) -> Result<()> {
     let version = wanted.kubernetes.as_ref().is_none_or(|version| *version == setup.kubernetes);
     let network = wanted.ip_family.is_none_or(|stack| stack == setup.stack)
         && wanted.cluster_domain.as_ref().is_none_or(|domain| *domain == setup.domain);
-    let matches = nodes && version && network && (!wanted.fsync || setup.fsync);
-    let Setup { nodes, kubernetes, stack, domain, fsync, .. } = setup;
+    let stand_in = wanted.stand_in.is_none() || wanted.stand_in == setup.stand_in;
+    let matches = nodes && version && network && stand_in && (!wanted.fsync || setup.fsync);
+    let Setup { nodes, kubernetes, stack, domain, stand_in, fsync, .. } = setup;
     ensure!(
         matches,
-        "the rig runs with {nodes} nodes, Kubernetes {kubernetes}, {stack:?}, {domain}, fsync {fsync}; \
-         take it down first"
+        "the rig runs with {nodes} nodes, Kubernetes {kubernetes}, {stack:?}, {domain}, fsync {fsync}, \
+         stand-in {stand_in:?}; take it down first"
     );
     Ok(())
 }
@@ -169,6 +190,12 @@ fn ensure_all(layout: &RigLayout, setup: &Setup) -> Result<()> {
         wait_until_ready(layout, setup, node, last.get(&node))?;
     }
     control::all_alive(layout, setup)?;
+    if let Some(stand_in) = setup.stand_in {
+        let failure = format!("the rig lacks the trait of {stand_in:?}");
+        command::wait_until(READY_TIMEOUT, Duration::from_secs(1), &failure, || {
+            stand_in.is_in_effect(layout, setup)
+        })?;
+    }
     link_programs(layout, &setup.programs)
 }
 

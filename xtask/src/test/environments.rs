@@ -1,12 +1,12 @@
 //! Runs `cargo xtask demo` and some end-to-end scenarios with several Kubernetes versions, IP families and
-//! cluster domains. Each combination gets a new rig.
+//! cluster domains, and with stand-ins for some platforms. Each combination gets a new rig.
 
 use anyhow::{Context, Result, ensure};
 
 use super::case::{TestCase, Tier};
 use super::fixtures::Need;
 use crate::checkout;
-use crate::golang::KUBERNETES;
+use crate::golang::{KUBERNETES, default_kubernetes};
 use crate::rig::StartedRig;
 
 const RIG: &str = "environment";
@@ -23,23 +23,37 @@ const ENVIRONMENTS: [([&str; 3], Tier); 5] = [
 const SCENARIOS: [&str; 7] =
     ["ready", "rights", "bad-input", "addresses", "proxy", "namespace-deleted", "demo"];
 
+/// The values of `rig up --stand-in`.
+const STAND_INS: [&str; 4] = ["eks", "k3s", "talos", "autopilot"];
+/// These cover the start, a failover, the proxy, a roll-out and pgBackRest.
+const ON_STAND_INS: [&str; 5] = ["ready", "master-forced", "proxy", "kubectl", "backup-volume"];
+
 pub(super) fn tests() -> Vec<TestCase> {
-    let case = |(parts, tier): ([&'static str; 3], _)| {
-        TestCase::function(&parts.join("-"), move || run(parts))
+    let environment = |(parts, tier): ([&'static str; 3], _)| {
+        let [version, families, domain] = parts;
+        let options = ["--kubernetes", version, "--ip-family", families, "--cluster-domain", domain];
+        TestCase::function(&parts.join("-"), move || run(&options, &SCENARIOS))
             .in_tier(tier)
             .with_own_row()
-            .needing(Need::Kubernetes(parts[0]))
+            .needing(Need::Kubernetes(version))
     };
-    ENVIRONMENTS.map(case).into()
+    let stand_in = |platform: &'static str| {
+        TestCase::function(&format!("{platform}-stand-in"), move || {
+            run(&["--stand-in", platform], &ON_STAND_INS)
+        })
+        .in_tier(Tier::Long)
+        .with_own_row()
+        .needing(Need::Kubernetes(default_kubernetes()))
+    };
+    ENVIRONMENTS.map(environment).into_iter().chain(STAND_INS.map(stand_in)).collect()
 }
 
-fn run([version, families, domain]: [&str; 3]) -> Result<()> {
-    let options = ["--kubernetes", version, "--ip-family", families, "--cluster-domain", domain];
-    let _rig = StartedRig::unless_running(Some(RIG), &options)?.with_context(|| {
+fn run(options: &[&str], scenarios: &[&str]) -> Result<()> {
+    let _rig = StartedRig::unless_running(Some(RIG), options)?.with_context(|| {
         format!("a rig is left from another run; `MATRIARCH_RIG={RIG} cargo xtask rig down` removes it")
     })?;
     let status = checkout::xtask(["test", "e2e", "--no-ledger", "--exact"])?
-        .args(SCENARIOS)
+        .args(scenarios)
         .env("MATRIARCH_RIG", RIG)
         .status()?;
     ensure!(status.success(), "a scenario failed");
