@@ -49,6 +49,18 @@ pub(crate) fn prepare_for_nodes() -> Result<()> {
     Architecture::HOST.install_rust_target()
 }
 
+/// Some tests on real servers mount small volumes as the user `postgres`, in a user namespace.
+pub(crate) fn ensure_users_may_mount() -> Result<()> {
+    let user = crate::servers::POSTGRES_UID;
+    let mut probe = command::command("setpriv", [format!("--reuid={user}"), format!("--regid={user}")]);
+    probe.args(["--clear-groups", "unshare", "--user", "--map-root-user", "--mount"]);
+    command::output(probe.args(["mount", "--types=tmpfs", "tmpfs", "/tmp"])).map(drop).context(
+        "the tests mount volumes in user namespaces, which this machine denies to ordinary users; on Ubuntu, allow \
+         it with `sysctl -w kernel.apparmor_restrict_unprivileged_userns=0`, and elsewhere check \
+         kernel.unprivileged_userns_clone and user.max_user_namespaces",
+    )
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Distribution {
     Debian,

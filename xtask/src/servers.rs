@@ -24,7 +24,7 @@ pub(crate) mod released_agent;
 pub(crate) mod slow_disk;
 
 /// The UID and GID of `postgres` in the images.
-const POSTGRES_UID: u32 = 999;
+pub(crate) const POSTGRES_UID: u32 = 999;
 
 /// This environment variable tells the tests which servers to use. Like `PATH`, it lists `bin` directories.
 const SERVERS_VARIABLE: &str = "MATRIARCH_POSTGRES";
@@ -103,6 +103,17 @@ impl ServerRoot {
         runner.args(["--mount", "--pid", "--net", "--ipc", "--fork", "--kill-child=SIGKILL", "--"]);
         runner.arg(checkout::own_program()?).args(["servers", &self.major.to_string()]).arg(&self.root);
         Ok(runner)
+    }
+
+    /// Starts xtask itself inside, because it needs the same C library as the tests' programs.
+    pub(crate) fn ensure_host_programs_start(&self) -> Result<()> {
+        command::output(self.runner()?.arg(checkout::own_program()?).arg("--help")).map(drop).with_context(|| {
+            format!(
+                "a program that was built on this machine does not start in the image of PostgreSQL {}; if the C \
+                 library of that image is too old, run these tests on Debian 12",
+                self.major
+            )
+        })
     }
 }
 

@@ -132,8 +132,13 @@ impl TestRun<'_> {
         let (arguments, scope) = (self.arguments, self.selection.scope);
         let is_whole = arguments.layer.is_none() && !arguments.failed && scope != Scope::Check;
         let prepare = if scope.has_layer(Layer::E2e) { machine::prepare_for_nodes } else { machine::prepare };
-        let mut builds =
-            is_whole.then(|| prepare().and_then(|()| BackgroundBuilds::start(scope))).transpose()?;
+        if is_whole {
+            prepare()?;
+        }
+        if is_whole && scope.has_layer(Layer::Agent) {
+            machine::ensure_users_may_mount()?;
+        }
+        let mut builds = is_whole.then(|| BackgroundBuilds::start(scope)).transpose()?;
         for layer in self.selection.layers() {
             println!("==== {layer}");
             let started = Instant::now();
@@ -166,6 +171,7 @@ impl TestRun<'_> {
         }
         if self.arguments.layer.is_none() {
             machine::prepare_for_nodes()?;
+            machine::ensure_users_may_mount()?;
         }
         let mut tests = Vec::new();
         for layer in self.selection.layers() {

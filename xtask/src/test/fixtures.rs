@@ -123,7 +123,12 @@ impl Fixtures {
     fn add(&mut self, need: &Need, cache: &Cache, profile: &str, rig: &mut Option<StartedRig>) -> Result<()> {
         match need {
             Need::Package(name) => packages::install(&[name])?,
-            Need::Servers(major) => self.servers.extend(servers::ensure(|it| it == *major)?),
+            Need::Servers(major) => {
+                for root in servers::ensure(|it| it == *major)? {
+                    root.ensure_host_programs_start()?;
+                    self.servers.push(root);
+                }
+            }
             Need::Source(major) => {
                 self.sources.insert(*major, servers::ensure_source(cache, *major)?);
             }
