@@ -122,6 +122,11 @@ pub(crate) fn of_trixie(cache: &Cache, name: &str, packages: &[&str]) -> Result<
     })
 }
 
+/// The address of the Debian mirror that the user has chosen for [`extract`].
+pub(crate) fn mirror() -> Option<String> {
+    std::env::var("MATRIARCH_DEBIAN_MIRROR").ok().filter(|address| !address.is_empty())
+}
+
 /// Unpacks packages of any Debian suite and architecture into `root`, with their dependencies. Runs nothing
 /// from them, and so needs neither root nor an emulator. The `.deb` files stay in apt's cache within `root`.
 pub(crate) fn extract(
@@ -141,7 +146,7 @@ pub(crate) fn extract(
         "--skip=check/chrootless,check/qemu,essential/unlink,cleanup/apt",
     ]);
     extract.arg(format!("--architectures={architecture}")).arg(format!("--include={}", packages.join(",")));
-    extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", suite]).arg(root);
+    extract.args(["--aptopt=Acquire::Check-Valid-Until \"false\"", suite]).arg(root).args(mirror());
     command::run(&format!("fetch {} ({suite}, {architecture})", packages.join(", ")), extract)
 }
 

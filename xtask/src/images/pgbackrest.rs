@@ -7,6 +7,8 @@
 //! Some PostgreSQL images, such as Alpine's, do not use glibc. So the bundle includes its shared libraries
 //! and their loader. pgBackRest is patched to load them from [`HOME`], where an init container puts them.
 
+mod trial;
+
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -48,7 +50,8 @@ pub(crate) struct PgbackrestBundle {
 /// Returns the bundle. Builds it if it is not cached, which takes a minute. Each version of the product gets
 /// fresh packages.
 pub(crate) fn ensure(cache: &Cache, architecture: Architecture) -> Result<PgbackrestBundle> {
-    let key = Key::new("pgbackrest 2")
+    let key = Key::new("pgbackrest 3")
+        .with(packages::mirror().unwrap_or_default())
         .with(env!("CARGO_PKG_VERSION"))
         .with(architecture.name())
         .with(SUITE)
@@ -136,7 +139,15 @@ fn build_bundle(cache: &Cache, architecture: Architecture, root: &Path) -> Resul
     command::output(&mut patch)?;
 
     let used = used_packages(&suite, &needed)?;
-    check_version(&used)?;
+    let version = check_version(&used)?;
+    if architecture == Architecture::HOST {
+        trial::run(&program, architecture.loader(), &scratch.path().join("trial")).with_context(|| {
+            format!(
+                "pgBackRest {version} from Debian {SUITE} does not work as Matriarch needs it; take an earlier one \
+                 from a snapshot of Debian, as docs/install.md describes"
+            )
+        })?;
+    }
     for package in &used {
         let texts = root.join("doc").join(&package.name);
         fs::create_dir_all(&texts).with_context(|| format!("creating {}", texts.display()))?;
@@ -183,7 +194,8 @@ fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
     fs::write(to, all).context("writing certificates")
 }
 
-fn check_version(packages: &[Package]) -> Result<()> {
+/// Returns the version of pgBackRest, unless it is too old.
+fn check_version(packages: &[Package]) -> Result<&str> {
     let version = &packages
         .iter()
         .find(|package| package.name == PROGRAM)
@@ -192,7 +204,7 @@ fn check_version(packages: &[Package]) -> Result<()> {
     let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().unwrap_or_default());
     let found = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
     ensure!(found >= OLDEST, "{SUITE} has pgBackRest {version}, and {}.{} is needed", OLDEST.0, OLDEST.1);
-    Ok(())
+    Ok(version)
 }
 
 /// Returns the packages that provide `files`, plus the package with the CA certificates.

@@ -48,6 +48,10 @@ pub(crate) fn ensure(
     architecture: Architecture,
     products: &[&Product],
 ) -> Result<Vec<PathBuf>> {
+    // A failed download must not waste the long compilation, of which a container's build keeps nothing.
+    if products.iter().any(|product| product.has_pgbackrest) {
+        pgbackrest::ensure(cache, architecture)?;
+    }
     let directory = programs_for(architecture, profile, &[])?;
     products.iter().map(|product| product.pack(cache, architecture, &directory)).collect()
 }
