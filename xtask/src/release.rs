@@ -67,24 +67,20 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let out = &arguments.out;
     fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
 
-    let (mut archives, mut files) = (Vec::new(), Vec::new());
-    for architecture in Architecture::ALL {
-        let (archive, bill) = images::product(&cache, architecture)?;
-        let copy = out.join(format!("matriarch-{VERSION}-{}.cdx.json", architecture.name()));
-        fs::copy(bill, &copy).with_context(|| format!("writing {}", copy.display()))?;
-        archives.push((architecture, archive));
-        files.push(copy);
-    }
-    let image = image::Image::assemble(&cache, &archives)?;
+    let bill_of = |it: Architecture| out.join(format!("matriarch-{VERSION}-{}.cdx.json", it.name()));
+    let (digest, new_image) = provide_image(&cache, &registry, bill_of)?;
+    let mut files = Architecture::ALL.map(bill_of).to_vec();
     let charts = charts::package(&helm, &registry, out)?;
     files.extend([charts.crds.clone(), charts.operator.clone()]);
-    files.push(charts::write_manifest(&helm, &charts.operator, &image.digest, out)?);
+    files.push(charts::write_manifest(&helm, &charts.operator, &digest, out)?);
     let plugins = plugin::programs(arguments.macos_plugin.as_deref())?;
     files.extend(plugin::pack(&plugins, arguments.download_url.as_deref(), out)?);
     files.push(write_checksums(&files, out)?);
 
     // The charts name the image, so it must be there first.
-    image.push(&registry)?;
+    if let Some(image) = new_image {
+        image.push(&registry)?;
+    }
     charts::push(&helm, &charts, &registry)?;
     if let (true, Some(tag)) = (arguments.github, &arguments.tag) {
         let mut create =
@@ -92,12 +88,40 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         create.args(&files);
         command::run("create the release on GitHub", create)?;
     }
-    println!("{}:{VERSION}@{}", registry.image(), image.digest);
+    println!("{}:{VERSION}@{digest}", registry.image());
     println!("{}/matriarch-operator:{VERSION}", registry.charts());
     for file in &files {
         println!("{}", file.display());
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// Returns the image's digest, and the image itself unless an earlier attempt has pushed it. Writes its bills of
+/// materials. The registry is asked first, so that a missing login shows before the long build.
+fn provide_image(
+    cache: &Cache,
+    registry: &Registry,
+    bill_of: impl Fn(Architecture) -> PathBuf,
+) -> Result<(String, Option<image::Image>)> {
+    let commit = image::clean_commit();
+    if let Some(published) = image::Published::find(registry)?
+        && published.is_of(commit.as_deref())?
+    {
+        eprintln!("✓ the image of this commit is published already, and is kept");
+        for architecture in Architecture::ALL {
+            fs::write(bill_of(architecture), published.bill(registry, architecture)?)
+                .context("writing a bill of materials")?;
+        }
+        return Ok((published.digest, None));
+    }
+    let mut archives = Vec::new();
+    for architecture in Architecture::ALL {
+        let (archive, bill) = images::product(cache, architecture)?;
+        fs::copy(bill, bill_of(architecture)).context("writing a bill of materials")?;
+        archives.push((architecture, archive));
+    }
+    let image = image::Image::assemble(cache, &archives, commit.as_deref())?;
+    Ok((image.digest.clone(), Some(image)))
 }
 
 struct Registry {
