@@ -7,7 +7,7 @@ on:
 permissions:
   contents: read
 env:
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.95.0"
 jobs:
   test:
     uses: ./.github/workflows/test.yaml
@@ -21,7 +21,7 @@ jobs:
       - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
       - run: rustup target add x86_64-apple-darwin aarch64-apple-darwin
       - run: cargo build --locked --release --package kubectl-matriarch --target x86_64-apple-darwin --target aarch64-apple-darwin
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: macos-plugin
           path: target/*-apple-darwin/release/kubectl-matriarch
@@ -41,11 +41,11 @@ jobs:
         with:
           go-version-file: xtask/rig/go/cluster/go.mod
           cache: false
-      - uses: actions/download-artifact@v5
+      - uses: actions/download-artifact@v8
         with:
           name: macos-plugin
           path: target/macos
-      - uses: docker/login-action@v3
+      - uses: docker/login-action@v4
         with:
           registry: ${{ vars.REGISTRY_HOST }}
           username: ${{ secrets.REGISTRY_USER }}

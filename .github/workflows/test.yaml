@@ -8,7 +8,7 @@ permissions:
   contents: read
 env:
   # The version of the Dockerfile. A newer one may bring new lints.
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.95.0"
   CARGO_INCREMENTAL: "0"
 jobs:
   test:
@@ -23,5 +23,7 @@ jobs:
         with:
           go-version-file: xtask/rig/go/cluster/go.mod
           cache: false
+      # Some tests mount small volumes in a user namespace, which Ubuntu denies by default.
+      - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask test
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci

@@ -3,10 +3,13 @@
 mod arm64;
 mod building;
 pub(crate) mod cgroup_v2;
+mod docker;
+mod first_installation;
 mod guest;
+mod registry;
 mod release;
 
-use std::process::Command;
+use std::process::{Child, Command};
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -32,13 +35,34 @@ pub(super) fn tests() -> Vec<TestCase> {
     let run = |test: Test| packages::ensure_installed().and_then(|()| test(&Cache::open()?));
     let case = |(name, test)| TestCase::function(name, move || run(test)).with_own_row();
     let with_programs = WITH_PROGRAMS.map(|test| case(test).needing(Need::ReleaseProfile));
-    [case(("workflows", workflows))].into_iter().chain(with_programs).collect()
+    [case(("workflows", workflows)), case(("first-installation", first_installation::run))]
+        .into_iter()
+        .chain(with_programs)
+        .collect()
 }
 
 fn workflows(cache: &Cache) -> Result<()> {
     let mut lint = Command::new(conda::ensure(cache, "actionlint", &["actionlint"])?.join("actionlint"));
     lint.current_dir(checkout::root());
     command::run("actionlint", lint)
+}
+
+/// The version of Rust that the Dockerfile names.
+fn rust_version() -> Result<String> {
+    let dockerfile = std::fs::read_to_string(checkout::root().join("Dockerfile"))?;
+    let version =
+        dockerfile.lines().find_map(|it| it.strip_prefix("ARG RUST_IMAGE=rust:")?.strip_suffix("-bookworm"));
+    Ok(version.context("the Dockerfile names no image of Rust")?.to_owned())
+}
+
+/// A process that is killed when the test ends.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 /// Starts a rig on which nothing is installed.
@@ -81,17 +105,40 @@ fn run_cluster(mut spec: Value) -> Result<()> {
 mod tests {
     use super::*;
 
+    fn workflow(name: &str) -> String {
+        std::fs::read_to_string(checkout::root().join(".github/workflows").join(name)).unwrap()
+    }
+
+    #[test]
+    fn the_dockerfile_and_the_workflows_name_one_exact_version_of_rust() {
+        let version = rust_version().unwrap();
+        assert_eq!(version.split('.').count(), 3, "{version}");
+        for name in ["test.yaml", "release.yaml"] {
+            assert!(workflow(name).contains(&format!("RUSTUP_TOOLCHAIN: \"{version}\"\n")), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_workflow_for_kind_finds_the_commands_of_the_manual() {
+        let text = workflow("kind.yaml");
+        let extract = text.lines().map(str::trim).find_map(|line| line.strip_suffix(" > kind.sh")).unwrap();
+        let script =
+            command::output(command::command("sh", ["-c", extract]).current_dir(checkout::root())).unwrap();
+        let programs: Vec<&str> = script.lines().filter_map(|line| line.split(' ').next()).collect();
+        assert!(programs.starts_with(&["docker", "kind"]) && programs.ends_with(&["kubectl"]), "{script}");
+    }
+
     #[test]
     fn workflows_only_call_xtask() {
         for name in ["test.yaml", "release.yaml"] {
-            let text =
-                std::fs::read_to_string(checkout::root().join(".github/workflows").join(name)).unwrap();
+            let text = workflow(name);
             let commands: Vec<&str> =
                 text.lines().filter_map(|line| Some(line.split_once(" run: ")?.1)).collect();
-            // xtask compiles only on Linux, and needs its tool chain first.
+            // xtask compiles only on Linux, and needs its tool chain first. It changes no setting of the kernel.
             let is_allowed = |it: &&str| {
                 it.contains("cargo xtask ")
                     || it.contains("-apple-darwin")
+                    || it.starts_with("sudo sysctl ")
                     || it.starts_with("rustup toolchain install ")
             };
             assert!(!commands.is_empty() && commands.iter().all(is_allowed), "{commands:?}");

@@ -24,7 +24,8 @@ pub(super) fn dockerfile(cache: &Cache) -> Result<()> {
         let mut build = buildah.command(["build", "--pull-never", "--tag", &name]);
         build
             .arg(format!("--build-arg=TARGETARCH={}", architecture.name()))
-            .arg(format!("--build-arg=RUST_IMAGE={BASE}"));
+            .arg(format!("--build-arg=RUST_IMAGE={BASE}"))
+            .arg("--build-arg=DEBIAN_MIRROR=http://deb.debian.org/debian");
         build.args(borrowed()?).arg(checkout::root());
         command::run(&format!("build the Dockerfile for {}", architecture.name()), build)?;
 
@@ -68,6 +69,15 @@ pub(super) fn without_root(cache: &Cache) -> Result<()> {
     command::run("build the image as an ordinary user", run)
 }
 
+/// Returns the root file system of the stand-in as a tar file, without Rust.
+pub(super) fn debian_with_compiler(cache: &Cache) -> Result<PathBuf> {
+    cache.ensure("images", "rust-base", &Key::new("rust base 1"), ".tar", |path| {
+        let mut build = command::command("mmdebstrap", ["--variant=apt", "--format=tar"]);
+        build.args(["--include=gcc,libc6-dev,ca-certificates,perl,gpg", "bookworm"]).arg(path);
+        command::run("build Debian with a C compiler", build)
+    })
+}
+
 /// The options that lend the host's tool chain, crates, build directory and certificates to a container.
 fn borrowed() -> Result<Vec<String>> {
     let sysroot = command::output(&mut command::command("rustc", ["--print", "sysroot"]))?;
@@ -93,11 +103,7 @@ impl Buildah {
     fn with_base(cache: &Cache) -> Result<Self> {
         packages::runc()?;
         packages::provide("buildah", "buildah")?;
-        let root = cache.ensure("images", "rust-base", &Key::new("rust base 1"), ".tar", |path| {
-            let mut build = command::command("mmdebstrap", ["--variant=apt", "--format=tar"]);
-            build.args(["--include=gcc,libc6-dev,ca-certificates,perl,gpg", "bookworm"]).arg(path);
-            command::run("build a stand-in for the Rust image", build)
-        })?;
+        let root = debian_with_compiler(cache)?;
         let buildah =
             Self { storage: tempfile::tempdir_in(cache.root()).context("making a storage for buildah")? };
         let container = buildah.container("scratch")?;

@@ -1,37 +1,26 @@
 //! Publishes a release to a registry on loopback, and installs it on an empty rig from that result alone.
 
 use std::fs;
-use std::net::{Ipv4Addr, TcpListener, TcpStream};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
+use super::registry::LocalRegistry;
 use super::{empty_rig, kubectl, run_cluster};
 use crate::cache::Cache;
 use crate::deploy::{DeployTarget, RELEASE};
 use crate::images::Architecture;
 use crate::release::{NAMESPACE, PLUGIN, VERSION};
-use crate::{checkout, command, packages};
+use crate::{checkout, command};
 
 pub(super) fn run(cache: &Cache) -> Result<()> {
     let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the release")?;
-    let [out, storage, config] = ["out", "storage", "registry.json"].map(|name| scratch.path().join(name));
-    let address = TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?.local_addr()?;
-    let settings = json!({"version": "0.1", "http": {"addr": address}, "storage": {"filesystem": {"rootdirectory": storage}}});
-    fs::write(&config, settings.to_string()).context("configuring the registry")?;
-    let program = packages::unpacked_program(cache, "docker-registry")?;
-    let _registry = Server::start(Command::new(&program).arg("serve").arg(&config))?;
-    command::wait_until(
-        Duration::from_secs(30),
-        Duration::from_millis(100),
-        "the registry does not listen",
-        || Ok(TcpStream::connect(address).is_ok()),
-    )?;
-
-    let registry = format!("{address}/team");
+    let out = scratch.path().join("out");
+    let mut local_registry = LocalRegistry::start(cache)?;
+    let registry = local_registry.prefix();
     let release = || -> Result<Command> {
         let mut release = checkout::xtask([
             "release",
@@ -45,7 +34,14 @@ pub(super) fn run(cache: &Cache) -> Result<()> {
         Ok(release)
     };
     command::run("make a release", release()?)?;
+    let bills_and_manifest = || {
+        let mut sums = command::command("sh", ["-c", "sha256sum *.cdx.json install.yaml"]);
+        command::output(sums.current_dir(&out))
+    };
+    let first = bills_and_manifest()?;
+    fs::remove_dir_all(&out)?;
     command::run("repeat it", release()?)?;
+    ensure!(bills_and_manifest()? == first, "the repeated release describes another image");
     command::output(command::command("sha256sum", ["--check", "--strict", "SHA256SUMS"]).current_dir(&out))?;
     let plugin = format!("{PLUGIN}-{VERSION}-linux-{}.tar.gz", Architecture::HOST.name());
     command::output(command::command("tar", ["-xzf", &plugin]).current_dir(&out))?;
@@ -59,9 +55,7 @@ pub(super) fn run(cache: &Cache) -> Result<()> {
     }
 
     let _rig = empty_rig()?;
-    // The node cannot reach the host, so the same files are served on its own loopback too.
-    let _in_node =
-        Server::start(checkout::xtask(["rig", "shell", "1"])?.arg(&program).arg("serve").arg(&config))?;
+    local_registry.serve_in_node()?;
     install_both_ways(&out.join("install.yaml"), &registry)?;
 
     let mut overwrite = command::command(
@@ -116,19 +110,4 @@ fn fail_over() -> Result<()> {
     let next = sql("pg-1", "INSERT INTO kept SELECT a + 1 FROM kept RETURNING a")?;
     ensure!(next.trim() == "2", "the row was lost in the failover");
     Ok(())
-}
-
-struct Server(Child);
-
-impl Server {
-    fn start(command: &mut Command) -> Result<Self> {
-        command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self).context("starting a registry")
-    }
-}
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
