@@ -1,5 +1,5 @@
 # Imports the database `app` from the CloudNativePG cluster `old`, in the same namespace, as its owner.
-# docs/migrate.md has the steps. The owner cannot read password hashes, so other roles need their passwords set anew.
+# docs/migrate.md has the steps. The owner cannot read password hashes, so other roles need their passwords set again.
 #
 #   kubectl get secret old-ca -o jsonpath='{.data.ca\.crt}' | base64 -d > ca.crt
 #   kubectl create secret generic old-tls --from-file=ca.crt

@@ -107,7 +107,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "persistentvolumeclaims: get, list, watch, patch, delete",
-        "Volumes grow. They are deleted with their cluster if it says so, and when a lost member is cloned anew.",
+        "Volumes grow. They are deleted with their cluster if it says so, and when a lost member is cloned again.",
         "Policy: only of a cluster.",
     ),
     reason(
@@ -153,7 +153,7 @@ pub(super) const OPERATOR: &[Justification] = &[
     ),
     reason(
         "nodes: get, list",
-        "A member whose node is gone is cloned anew elsewhere, and zones are shown.",
+        "A member whose node is gone is cloned again elsewhere, and zones are shown.",
         "Not granted with `watchNamespaces`.",
     ),
     reason(
