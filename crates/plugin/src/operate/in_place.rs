@@ -39,6 +39,10 @@ pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -
     if let Some(mut journal) = found {
         let name = journal.place.name.clone();
         let target = journal.target();
+        if matches!(journal.state.stage, Stage::PutBack { .. }) {
+            terminal::note(&format!("first taking back the restore of {name} to {target}"));
+            return advance_to_end(&journal.place, arguments).await;
+        }
         let has_data = journal.state.stage == Stage::Tidy || restoration::has_data(&journal).await?;
         let kinship = journal.compare(&request, arguments);
         // While the cluster is down, nobody can mean another restore by the same words.
@@ -142,6 +146,12 @@ async fn cancel(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcom
         bail!("{name} is already deleted, so repeat the command that began this; {}", journal.way_back());
     }
     journal.delete().await?;
+    if matches!(journal.state.stage, Stage::PutBack { .. }) {
+        terminal::print(&format!(
+            "{name} stays as it is, on its former volumes, with its version and image in its spec"
+        ))?;
+        return Ok(Outcome::Success);
+    }
     terminal::print(&format!(
         "{name} stays as it is, and its former volumes are not brought back; remove its spec.bootstrap.restore once it has a backup; {}",
         journal.way_back()

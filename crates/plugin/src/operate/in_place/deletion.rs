@@ -85,7 +85,7 @@ pub(super) fn is_held(cluster: &PostgresCluster) -> bool {
 fn why_check_is_outdated(journal: &Journal) -> Option<String> {
     let checked_at = journal.state.present.as_ref().map_or(Timestamp::MIN, |present| present.checked_at);
     (Timestamp::now().duration_since(checked_at) > REPORT_HOLDS).then(|| {
-        format!("the archive was last checked at {checked_at}, which is too long ago; repeat the command")
+        format!("the archive was last checked at {checked_at}, which is too long ago; begin again with the target {}", journal.target())
     })
 }
 
@@ -151,14 +151,25 @@ async fn release_service(
         .map(drop)
 }
 
+/// The volume claims of the old cluster that still exist.
+pub(super) async fn noted_claims(journal: &Journal) -> Result<Vec<PersistentVolumeClaim>> {
+    let noted = &journal.original()?.claims;
+    let mut claims = list_claims(&journal.place, &journal.place.name).await?;
+    claims.retain(|claim| noted.get(&claim.name_any()) == claim.metadata.uid.as_ref());
+    Ok(claims)
+}
+
+pub(super) fn is_intact(claim: &PersistentVolumeClaim) -> bool {
+    claim.metadata.deletion_timestamp.is_none()
+}
+
 /// Returns `None` once the noted volumes and the Lease are gone. The Lease goes last, because it shows whether a
 /// primary has run since the stop.
 async fn delete_data(journal: &mut Journal) -> Result<Option<Progress>> {
     let place = &journal.place.clone();
     let original = journal.original()?;
     let lease = read_lease(place).await?.filter(|it| it.metadata.uid.as_ref() == Some(&original.lease_uid));
-    let mut claims = list_claims(place, &place.name).await?;
-    claims.retain(|claim| original.claims.get(&claim.name_any()) == claim.metadata.uid.as_ref());
+    let claims = noted_claims(journal).await?;
     if let Some(lease) = &lease {
         ensure!(
             epoch_of(lease.clone())? == original.epoch,
@@ -168,14 +179,15 @@ async fn delete_data(journal: &mut Journal) -> Result<Option<Progress>> {
             labels::IN_PLACE_RESTORE
         );
     }
-    let intact = claims.iter().filter(|it| it.metadata.deletion_timestamp.is_none()).count();
-    if intact == original.claims.len()
-        && let Some(why) = why_check_is_outdated(journal)
-    {
-        let line = "the restore cannot go on, and is taken back".to_owned();
-        return journal.step(Stage::PutBack { why }, line).await.map(Some);
+    if claims.iter().filter(|it| is_intact(it)).count() == original.claims.len() {
+        if let Some(why) = why_check_is_outdated(journal) {
+            let line = "the restore cannot go on, and is taken back".to_owned();
+            return journal.step(Stage::PutBack { why }, line).await.map(Some);
+        }
+        // This fails if another command has begun to put the cluster back.
+        journal.save().await?;
     }
-    if let Some(claim) = claims.iter().find(|it| it.metadata.deletion_timestamp.is_none()) {
+    if let Some(claim) = claims.iter().find(|it| is_intact(it)) {
         let name = claim.name_any();
         DELETE_CLAIM
             .call(place.api::<PersistentVolumeClaim>().delete(&name, &deletion_of(&claim.metadata, false)))

@@ -50,7 +50,13 @@ pub(super) fn for_restore(original: &Original, restore: &Restore, mark: &str) ->
 
 /// The manifest with which the cluster goes on as it was, because its volumes were not deleted.
 pub(super) fn for_former_volumes(original: &Original, mark: &str) -> Value {
-    with_metadata(original, &running_spec(original), mark)
+    let mut manifest = with_metadata(original, &running_spec(original), mark);
+    // Without its hold, a delayed standby would replay the mistake that the restore was to undo.
+    let annotations = original.object["metadata"]["annotations"].as_object().into_iter().flatten();
+    for (key, hold) in annotations.filter(|(key, _)| key.starts_with(labels::REPLAY_PREFIX)) {
+        manifest["metadata"]["annotations"][key] = hold.clone();
+    }
+    manifest
 }
 
 fn with_metadata(original: &Original, spec: &Value, mark: &str) -> Value {
@@ -73,6 +79,9 @@ fn with_metadata(original: &Original, spec: &Value, mark: &str) -> Value {
 fn running_spec(original: &Original) -> Value {
     let mut spec = original.object["spec"].clone();
     spec["instances"] = json!(original.instances);
+    // The operator's defaults may be newer by now.
+    spec["version"] = json!(original.version);
+    spec["image"] = json!(original.image);
     if original.has_network_superuser {
         spec["postgres"]["superuserLogin"] = json!("network");
     }
@@ -81,9 +90,6 @@ fn running_spec(original: &Original) -> Value {
 
 fn spec_for_restore(original: &Original, restore: &Restore) -> Value {
     let mut spec = running_spec(original);
-    // The operator's defaults may be newer by now.
-    spec["version"] = json!(original.version);
-    spec["image"] = json!(original.image);
     raise(&mut spec["storage"], original.volume_size);
     for storage in items(&mut spec, "/pools").filter_map(|pool| pool.get_mut("storage")) {
         raise(storage, original.volume_size);
@@ -103,14 +109,22 @@ fn spec_for_restore(original: &Original, restore: &Restore) -> Value {
 /// Takes back what [`for_restore`] has changed, except where the user has edited the new cluster since.
 pub(super) fn tidy(spec: &mut Value, original: &Original, restore: &Restore) {
     let before = &original.object["spec"];
-    let during = spec_for_restore(original, restore);
+    take_back(spec, before, &spec_for_restore(original, restore));
+    // Any other restore would take the cluster back to an old moment after a loss of its volumes.
+    set(spec, RESTORE, before.pointer(RESTORE).filter(|it| it["optional"] == true).cloned());
+}
+
+/// The same for [`for_former_volumes`].
+pub(super) fn unpin(spec: &mut Value, original: &Original) {
+    take_back(spec, &original.object["spec"], &running_spec(original));
+}
+
+fn take_back(spec: &mut Value, before: &Value, during: &Value) {
     for path in TEMPORARY {
         if spec.pointer(path) == during.pointer(path) {
             set(spec, path, before.pointer(path).cloned());
         }
     }
-    // Any other restore would take the cluster back to an old moment after a loss of its volumes.
-    set(spec, RESTORE, before.pointer(RESTORE).filter(|it| it["optional"] == true).cloned());
 }
 
 /// Gives the spec back to those who had written it. Otherwise their next server-side apply would meet conflicts, and
@@ -134,7 +148,8 @@ mod tests {
             "backup": {"repositories": [{"name": "main"}]},
             "bootstrap": {"import": {}, "init": {"sql": [{"text": "SELECT"}]}, "restore": {"optional": true}},
         });
-        let annotations = json!({"matriarch.dev/switchover": "{}", "team": "shop"});
+        let annotations =
+            json!({"matriarch.dev/switchover": "{}", "matriarch.dev/replay-a": "hold", "team": "shop"});
         serde_json::from_value(json!({
             "object": {"metadata": {"name": "pg", "uid": "old", "annotations": annotations}, "spec": spec},
             "instances": 3, "version": 16, "image": "pg:16.4", "volumeSize": "4Gi", "hasNetworkSuperuser": true,
@@ -161,6 +176,18 @@ mod tests {
                 "bootstrap": {"init": {}, "restore": {"repository": "main"}},
             })
         );
+    }
+
+    #[test]
+    fn on_its_former_volumes_the_cluster_keeps_its_image_and_its_holds() {
+        let mut manifest = for_former_volumes(&original(), "mark");
+        assert_eq!(
+            manifest["metadata"]["annotations"],
+            json!({"team": "shop", "matriarch.dev/replay-a": "hold", labels::IN_PLACE_RESTORE: "mark"})
+        );
+        assert_eq!(manifest["spec"]["image"], "pg:16.4");
+        unpin(&mut manifest["spec"], &original());
+        assert_eq!(manifest["spec"].get("image"), None);
     }
 
     #[test]

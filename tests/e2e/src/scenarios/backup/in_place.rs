@@ -197,7 +197,7 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     deleting.wait_for("deleting the PostgresCluster").await?;
     deleting.interrupt().await?;
     age_check_of_archive(world, namespace).await?;
-    expect_unharmed(1, &unrehearsed, &["too long ago", "on its former volumes"]).await?;
+    expect_unharmed(1, &unrehearsed, &["too long ago", "No volume was deleted"]).await?;
     ensure_manifest_applies(world, &cluster).await?;
 
     wait_for_backup(world, &cluster).await?;
