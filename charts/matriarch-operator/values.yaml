@@ -15,8 +15,9 @@ image:
   digest: ""
   pullPolicy: IfNotPresent
 
-# The image from which an init container copies the agent into every database pod. Default: the image above. A
-# running cluster keeps its agent until its members are restarted or get a new PostgreSQL image.
+# The image from which an init container copies the agent into every database pod. Default: the image above.
+# It must be of the same release. A running cluster keeps its agent until its members are restarted or get a
+# new PostgreSQL image.
 agentImage: ""
 
 # The pull Secrets for the operator's image, such as [{name: registry}]. Members use Secrets of the same names

@@ -29,11 +29,21 @@ fn an_agent_that_lacks_the_command_is_not_asked() {
     let mut cluster = accepted("");
     cluster.choices.agent_revision = AgentRevision(4);
     assert_eq!(init_container(&cluster), None);
+    let chosen = "  podTemplate: {spec: {initContainers: [{name: install-agent, image: 'matriarch:0.1.0'}]}}";
+    assert_eq!(init_container(&accepted(chosen)), None);
+}
+
+#[test]
+fn the_pod_template_can_add_to_it() {
+    let spec =
+        "  podTemplate: {spec: {initContainers: [{name: matriarch-time-zones, env: [{name: A, value: b}]}]}}";
+    let container = init_container(&accepted(spec)).unwrap();
+    assert!(container.env.is_some() && container.image.is_some(), "{container:?}");
 }
 
 #[test]
 fn zones_that_the_user_mounts_stay() {
-    for path in ["/usr/share/zoneinfo/", "/usr/share/zoneinfo/US", "/usr/share"] {
+    for path in ["/usr/share/zoneinfo/", "/usr/share/zoneinfo/US", "/usr/share", "/etc/localtime"] {
         let spec = format!(
             "  podTemplate: {{spec: {{volumes: [{{name: own, emptyDir: {{}}}}], \
             containers: [{{name: postgres, volumeMounts: [{{name: own, mountPath: {path}}}]}}]}}}}"

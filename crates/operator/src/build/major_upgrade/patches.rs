@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use api::names::{CONTAINER, NEXT_CONTAINER, labels};
+use api::names::{CONTAINER, NEXT_CONTAINER, TIME_ZONES_CONTAINER, labels};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     core::v1::{ConfigMap, Pod},
@@ -52,10 +52,16 @@ fn of_set(set: &StatefulSet, target: &UpgradeTarget) -> Value {
     let template = &set.spec.template;
     let hash = template_hash(template.metadata.as_ref()).map(hash_without_next);
     let image = image_in(template.spec.as_ref(), NEXT_CONTAINER).unwrap_or(&target.image);
-    json!({"spec": {"template": {
+    let mut patch = json!({"spec": {"template": {
         "metadata": {"labels": {labels::NEXT: null}, "annotations": {labels::TEMPLATE_HASH: hash}},
         "spec": {"containers": [{"name": CONTAINER, "image": image}, {"name": NEXT_CONTAINER, "$patch": "delete"}]},
-    }}})
+    }}});
+    let mut init_containers = template.spec.iter().flat_map(|pod| pod.init_containers.iter().flatten());
+    if init_containers.any(|it| it.name == TIME_ZONES_CONTAINER) {
+        let time_zones = json!({"name": TIME_ZONES_CONTAINER, "image": image});
+        patch["spec"]["template"]["spec"]["initContainers"] = json!([time_zones]);
+    }
+    patch
 }
 
 fn of_pod(pod: &Pod) -> Value {

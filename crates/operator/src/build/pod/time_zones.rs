@@ -4,6 +4,7 @@ use std::path::Path;
 
 use api::Capability;
 use api::names::{self, paths};
+use k8s_openapi::DeepMerge as _;
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
 
 use super::{VOLUME_BIN, VOLUME_ETC, mount, read_only};
@@ -18,12 +19,14 @@ pub(super) fn add_to(pod: &mut PodSpec, cluster: &ValidatedCluster) {
     let mounts = postgres.volume_mounts.get_or_insert_default();
     let init_containers = pod.init_containers.get_or_insert_default();
     let install = init_containers.iter().find(|it| it.name == names::INSTALL_CONTAINER);
+    // An agent that the user has chosen may be too old for the command.
+    let install = install.filter(|it| it.image.as_ref() == Some(&cluster.choices.agent_image));
     let Some(install) = install.filter(|_| !mounts.iter().any(overlaps_zones)) else { return };
 
     let sub_path = paths::TIME_ZONES.rsplit('/').next().map(str::to_owned);
     mounts.push(VolumeMount { sub_path, ..read_only(VOLUME_ETC, paths::TIME_ZONES_IN_IMAGE) });
     // What a user has set to get the first init container admitted must hold for this one too.
-    let time_zones = Container {
+    let mut time_zones = Container {
         name: names::TIME_ZONES_CONTAINER.to_owned(),
         image: postgres.image.clone(),
         image_pull_policy: postgres.image_pull_policy.clone(),
@@ -33,6 +36,9 @@ pub(super) fn add_to(pod: &mut PodSpec, cluster: &ValidatedCluster) {
         volume_mounts: Some(vec![read_only(VOLUME_BIN, paths::BIN), mount(VOLUME_ETC, paths::ETC)]),
         ..Container::default()
     };
+    if let Some(index) = init_containers.iter().position(|it| it.name == time_zones.name) {
+        time_zones.merge_from(init_containers.remove(index));
+    }
     init_containers.push(time_zones);
 }
 
@@ -44,8 +50,9 @@ pub(in crate::build) fn set_image(pod: &mut PodSpec, image: &str) {
     }
 }
 
+/// `/etc/localtime` is a link into the zones, so our mount would hide a mount there.
 fn overlaps_zones(mount: &VolumeMount) -> bool {
     let mounted = Path::new(&mount.mount_path);
     let zones = Path::new(paths::TIME_ZONES_IN_IMAGE);
-    mounted.starts_with(zones) || zones.starts_with(mounted)
+    mounted.starts_with(zones) || zones.starts_with(mounted) || mounted == Path::new("/etc/localtime")
 }
