@@ -4,7 +4,7 @@ use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kubernetes::{Calls, delete::Deletion};
 
-use super::{applier::Applier, common_metadata, error::ApplyError};
+use super::{applier::Applier, common_metadata, dry_run::check_image_volumes, error::ApplyError};
 use crate::{
     build::resize::SizeSource,
     dereference::claims,
@@ -24,6 +24,10 @@ pub(super) async fn apply_stateful_set(
 ) -> Result<bool, ApplyError> {
     let own = existing.filter(|set| is_owned_by(*set, Some(&cluster.uid)));
     if let Some(outdated) = own.filter(|own| claim_template_differs(own, wanted)) {
+        // A successor that is refused would leave the pods without a StatefulSet.
+        let mut successor = wanted.clone();
+        successor.spec.volume_claim_templates.clone_from(&outdated.spec.volume_claim_templates);
+        check_image_volumes(applier.calls(), &successor).await?;
         // Kubernetes updates the StatefulSet to finish its deletion, and a policy may check labels then.
         common_metadata::patch(applier.calls(), cluster, outdated).await?;
         let deletion = applier.calls().delete(outdated, Deletion::ORPHAN).await;
@@ -31,7 +35,7 @@ pub(super) async fn apply_stateful_set(
         return Ok(false);
     }
     if existing.is_none() {
-        super::dry_run::check_image_volumes(applier.calls(), wanted).await?;
+        check_image_volumes(applier.calls(), wanted).await?;
     }
     applier.apply(cluster, wanted).await.map(|_| true)
 }

@@ -166,7 +166,9 @@ async fn ensure_promising(
 async fn may_fit_second_copy(layout: &postgres::Layout) -> anyhow::Result<bool> {
     let space = VolumeSpace::measure(layout).await?;
     let in_use = space.size.saturating_sub(space.free);
-    Ok(space.free >= in_use || space.free > VolumeUsage::of(layout).await?.room_for_clone())
+    // A damaged directory may not be measurable. An attempt then shows whether the copy fits.
+    let needed = VolumeUsage::of(layout).await.map_or(0, VolumeUsage::room_for_clone);
+    Ok(space.free >= needed.min(in_use))
 }
 
 /// After a crash, the member then clones again instead of starting a half-removed directory.
