@@ -1,9 +1,12 @@
 //! `kubectl matriarch restore --in-place`, run by a user with the role `edit`.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, bail, ensure};
 use api::conditions::types;
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
 use kube::ResourceExt as _;
 use kube::api::{ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -192,13 +195,15 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     expect_unharmed(1, &unrehearsed, &["somebody has", "Nothing was deleted"]).await?;
 
     wait_for_backup(world, &cluster).await?;
+    let managers = field_managers(world, &cluster).await?;
     let mut deleting =
         user.start(&["restore", "pg", "--in-place", "--yes", "--no-rehearsal", "--to", &moment])?;
     deleting.wait_for("deleting the PostgresCluster").await?;
     deleting.interrupt().await?;
     age_check_of_archive(world, namespace).await?;
     expect_unharmed(1, &unrehearsed, &["too long ago", "No volume was deleted"]).await?;
-    ensure_manifest_applies(world, &cluster).await?;
+    let managers_now = field_managers(world, &cluster).await?;
+    ensure!(managers_now == managers, "{managers:?} became {managers_now:?}");
 
     wait_for_backup(world, &cluster).await?;
     store::set_reachable(world, namespace, false).await?;
@@ -223,6 +228,15 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     expect_unharmed(1, &unrehearsed, &["starting pg again", "Nothing was deleted"]).await?;
     Box::pin(turn_back_after_deletion(world, &cluster, &user)).await?;
     world.remove_namespace(namespace).await
+}
+
+/// Who has written which field of the spec.
+async fn field_managers(world: &E2eWorld, cluster: &Cluster) -> Result<BTreeSet<String>> {
+    let object = clusters(world, &cluster.namespace).get(&cluster.name).await?;
+    let of_spec = |entry: &ManagedFieldsEntry| {
+        Some(format!("{:?}: {}", entry.manager, entry.fields_v1.as_ref()?.0.get("f:spec")?))
+    };
+    Ok(object.managed_fields().iter().filter_map(of_spec).collect())
 }
 
 /// Makes the journal look as after an interruption of a day.

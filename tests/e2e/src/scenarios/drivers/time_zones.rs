@@ -36,9 +36,9 @@ pub(crate) async fn connect_with_old_names(world: &E2eWorld) -> Result<()> {
         let times = sql_on(world, &cluster, member, LOCAL_TIMES).await?;
         ensure!(times == "17:30 17:30 07:00 08:00", "{member} has the local times {times}");
     }
-    let is_packaged = "dpkg-query --show tzdata-legacy || echo absent";
-    let package = exec(world, &namespace, "pg-0", &["sh", "-c", is_packaged]).await?;
-    ensure!(package.contains("absent"), "the image has the old names itself, so this proves nothing");
+    let list_packages = "ls /var/lib/dpkg/info/tzdata*.list";
+    let package = exec(world, &namespace, "pg-0", &["sh", "-c", list_packages]).await?;
+    ensure!(!package.contains("legacy"), "the image has the old names itself, so this proves nothing");
     pod.delete().await?;
     world.remove_namespace(&namespace).await
 }
