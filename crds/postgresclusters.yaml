@@ -178,7 +178,7 @@ spec:
                               minLength: 1
                               type: string
                               x-kubernetes-validations:
-                              - message: 'backup.repositories.azure.endpoint: write the host without https:// and slashes, such as blob.core.windows.net; for http://, add plainHttp: true'
+                              - message: 'backup.repositories.azure.endpoint: write the host without https:// and slashes, such as blob.core.windows.net; leave out http:// too, and add plainHttp: true instead'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             identity:
                               description: 'How members get a token for Azure: `nodeIdentity`.'
@@ -249,7 +249,7 @@ spec:
                               minLength: 1
                               type: string
                               x-kubernetes-validations:
-                              - message: 'backup.repositories.gcs.endpoint: write the host without https:// and slashes, such as storage.googleapis.com; for http://, add plainHttp: true'
+                              - message: 'backup.repositories.gcs.endpoint: write the host without https:// and slashes, such as storage.googleapis.com; leave out http:// too, and add plainHttp: true instead'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             identity:
                               description: 'How members get a token for Google Cloud Storage: `workloadIdentity`.'
@@ -357,7 +357,7 @@ spec:
                               minLength: 1
                               type: string
                               x-kubernetes-validations:
-                              - message: 'backup.repositories.s3.endpoint: write the host without https:// and slashes, such as s3.eu-central-1.amazonaws.com; for http://, add plainHttp: true'
+                              - message: 'backup.repositories.s3.endpoint: write the host without https:// and slashes, such as s3.eu-central-1.amazonaws.com; leave out http:// too, and add plainHttp: true instead'
                                 rule: self.matches('^[A-Za-z0-9]([-A-Za-z0-9.]*[A-Za-z0-9])?(:[0-9]{1,5})?$')
                             identity:
                               description: 'How members get temporary keys for S3: `webIdentity` or `podIdentity`.'

@@ -142,7 +142,7 @@ pub struct S3 {
     /// unless `plainHttp` is set.
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
-        .message("backup.repositories.s3.endpoint: write the host without https:// and slashes, such as s3.eu-central-1.amazonaws.com; for http://, add plainHttp: true"))]
+        .message("backup.repositories.s3.endpoint: write the host without https:// and slashes, such as s3.eu-central-1.amazonaws.com; leave out http:// too, and add plainHttp: true instead"))]
     pub endpoint: String,
 
     /// Region of the bucket.
@@ -231,7 +231,7 @@ pub struct Azure {
     #[serde(default = "default_azure_endpoint")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
-        .message("backup.repositories.azure.endpoint: write the host without https:// and slashes, such as blob.core.windows.net; for http://, add plainHttp: true"))]
+        .message("backup.repositories.azure.endpoint: write the host without https:// and slashes, such as blob.core.windows.net; leave out http:// too, and add plainHttp: true instead"))]
     pub endpoint: String,
 
     /// Directory and Secrets.
@@ -273,7 +273,7 @@ pub struct Gcs {
     #[serde(default = "default_gcs_endpoint")]
     #[schemars(length(min = 1, max = 253))]
     #[x_kube(validation = Rule::new(IS_HOST)
-        .message("backup.repositories.gcs.endpoint: write the host without https:// and slashes, such as storage.googleapis.com; for http://, add plainHttp: true"))]
+        .message("backup.repositories.gcs.endpoint: write the host without https:// and slashes, such as storage.googleapis.com; leave out http:// too, and add plainHttp: true instead"))]
     pub endpoint: String,
 
     /// Directory and Secrets.

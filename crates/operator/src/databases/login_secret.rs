@@ -42,8 +42,9 @@ impl Password {
 pub(super) fn check_owner(role: &PostgresRole, there: Option<&Secret>) -> Result<(), ResourceRefusal> {
     let Some(other) = there.filter(|there| !belongs_to(there, &role.name_any())) else { return Ok(()) };
     let message = format!(
-        "the Secret {} belongs to another owner; rename it, or give this PostgresRole another name; if it holds this \
-         role's password, name the renamed Secret in spec.passwordSecret",
+        "the Secret {} belongs to another owner, and this PostgresRole needs that name; give the PostgresRole another \
+         name and write the role's in spec.name, or rename the Secret; if it holds this role's password, name it in \
+         spec.passwordSecret",
         other.name_any()
     );
     Err(ResourceRefusal::new(reasons::NAME_TAKEN, message))

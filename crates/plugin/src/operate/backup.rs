@@ -60,9 +60,10 @@ fn progress(backup: &PostgresBackup) -> Progress {
             Progress::Doubtful(format!("the backup {name} is complete, but has pages with wrong checksums"))
         }
         (Some(BackupPhase::Completed), Some(stored), _) => Progress::Done(format!(
-            "the backup {name} is complete: {} in {}",
+            "the backup {name} is complete: {} in {}{}",
             terminal::bytes(stored.size.unsigned_abs()),
-            stored.duration
+            stored.duration,
+            status.repository.as_ref().map(|it| format!(", in the repository {it}")).unwrap_or_default()
         )),
         (Some(BackupPhase::Failed | BackupPhase::Expired), ..) => {
             Progress::Failed(message.unwrap_or_else(|| "it is not in the repository".to_owned()))

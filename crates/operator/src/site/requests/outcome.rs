@@ -39,7 +39,8 @@ fn explain_answer(site: &SiteRecord, answer: &SiteAnswer) -> Verdict<SiteOrder> 
     match answer.refusal_text() {
         None if awaits_partner => Verdict::new(
             Reason::InProgress,
-            "this site has stopped, and waits for its partner to take over; if that is gone, run \
+            "this site has stopped, and waits for its partner to take over, which normally takes some seconds; \
+             only if the partner is lost, run \
              `kubectl matriarch site promote --allow-data-loss` here",
         ),
         None => Verdict::new(Reason::Completed, name_active_site(site)),

@@ -57,7 +57,7 @@ pub(super) async fn revoke_all_data(
     let holders: Vec<String> = session.value(WHAT, HOLDERS, &[]).await?;
     if !holders.is_empty() {
         changes.notes.push(format!(
-            "through pg_read_all_data or pg_write_all_data, {} reach password hashes or the tables of every database: \
+            "through pg_read_all_data or pg_write_all_data, {} can reach password hashes or the tables of every database: \
              revoke that before other teams use this cluster",
             listed(&holders)
         ));

@@ -115,7 +115,7 @@ pub(super) fn find_silence(group: &Group, record: &Record) -> Option<SiteFinding
                 .to_owned(),
         };
         let message = format!(
-            "the site {partner} has not reported to the group {} in the repository {name} for five \
+            "the site {partner} has not reported to the group {} in the repository {name} in the last five \
              minutes; {advice}",
             group.name
         );
