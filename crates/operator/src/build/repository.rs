@@ -15,7 +15,7 @@ use k8s_openapi::{
         apps::v1::{StatefulSet, StatefulSetSpec},
         core::v1::{
             Container, PersistentVolumeClaim, PodSpec, PodTemplateSpec, ResourceRequirements, Secret,
-            SecretVolumeSource, Service, ServiceSpec, Volume,
+            SecretVolumeSource, Service, ServiceSpec, Volume, VolumeMount,
         },
     },
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
@@ -36,6 +36,7 @@ use crate::{
     validate::{choices::agent_image_of, cluster::ValidatedCluster},
 };
 
+const READ_ONLY_PROGRAMS_SINCE: api::AgentRevision = api::AgentRevision(5);
 const CLAIM_TEMPLATE: &str = "backups";
 /// The server and its clients present the same certificate, which has this common name.
 const COMMON_NAME: &str = "repository";
@@ -166,6 +167,9 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
     let of_members = pod::install_container(cluster, &cluster.default_pool());
     let image = agent_image_of(&member).or_else(|| of_members.image.clone());
     let install = Container { image, resources: Some(resources), ..of_members };
+    // Where the kubelet's directory is `noexec`, programs run only from a read-only mount, because runc drops that
+    // flag there. A pod of an earlier release stays as it is until its image changes anyway.
+    let read_only = (cluster.choices.oldest_agent() >= READ_ONLY_PROGRAMS_SINCE).then_some(true);
     let server = Container {
         name: "pgbackrest".to_owned(),
         command: Some(vec![
@@ -182,7 +186,7 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
         env: Some(vec![pod::field("POD_IP", "status.podIP")]),
         volume_mounts: Some(vec![
             mount(CLAIM_TEMPLATE, paths::REPOSITORY),
-            mount(VOLUME_BIN, paths::BIN),
+            VolumeMount { read_only, ..mount(VOLUME_BIN, paths::BIN) },
             mount(VOLUME_TLS, paths::TLS),
             mount(VOLUME_TMP, "/tmp"),
         ]),

@@ -192,6 +192,20 @@ fn the_pod_of_a_backup_volume_keeps_the_proved_agent_image() {
 }
 
 #[test]
+fn the_pod_of_a_backup_volume_gets_its_programs_read_only_with_the_new_agent() {
+    let mut model = Model::with_pools(&json!([]));
+    model.edit(&json!({"backup": {"repositories": [{"name": "local", "volume": {"size": "1Gi"}}]}}));
+    let mut cluster = model.decide().cluster;
+    for (revision, read_only) in [(4, None), (5, Some(true))] {
+        cluster.choices.agent_revision = api::AgentRevision(revision);
+        let repository = operator::build::repository::build(&cluster, &model.observe()).unwrap().unwrap();
+        let mounts = repository.stateful_set.spec.template.spec.unwrap().containers.remove(0).volume_mounts;
+        let programs = mounts.unwrap().into_iter().find(|it| it.mount_path == api::names::paths::BIN);
+        assert_eq!(programs.unwrap().read_only, read_only);
+    }
+}
+
+#[test]
 fn a_rollback_keeps_the_image_with_which_the_primary_has_served() {
     const IMAGE: &str = "registry.test/vector:17";
     let mut model = Model::with_pools(&json!([]));
