@@ -1,6 +1,7 @@
 //! Gives the rig one trait of a platform that the tests cannot have. Such a *stand-in* proves nothing else about it.
 
 use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
@@ -14,6 +15,7 @@ use crate::{command, packages};
 
 /// The file in which kine keeps all objects.
 pub(super) const KINE_DATABASE: &str = "kine.db";
+const TRAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const AUTOPILOT_GRACE_SECONDS: u32 = 600;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, ValueEnum)]
@@ -40,8 +42,19 @@ impl StandIn {
         }
     }
 
-    /// Whether the running rig has the trait. A stand-in without it would pass every test.
-    pub(super) fn is_in_effect(self, layout: &RigLayout, setup: &Setup) -> Result<bool> {
+    /// A stand-in without its trait would pass every test. A new API server needs a moment to admit pods.
+    pub(super) fn wait_until_in_effect(self, layout: &RigLayout, setup: &Setup) -> Result<()> {
+        let mut last_error = String::new();
+        command::wait_until(TRAIT_TIMEOUT, Duration::from_secs(1), "it is not in effect", || {
+            Ok(self
+                .is_in_effect(layout, setup)
+                .inspect_err(|it| last_error = format!("{it:#}"))
+                .unwrap_or(false))
+        })
+        .with_context(|| format!("the rig lacks the trait of {self:?} {last_error}"))
+    }
+
+    fn is_in_effect(self, layout: &RigLayout, setup: &Setup) -> Result<bool> {
         match self {
             Self::Eks => Ok(count_connections(setup.relay_port)? > 1),
             Self::K3s => Ok(layout.path(KINE_DATABASE).exists() && !layout.path("etcd").exists()),

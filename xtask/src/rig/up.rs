@@ -191,10 +191,7 @@ fn ensure_all(layout: &RigLayout, setup: &Setup) -> Result<()> {
     }
     control::all_alive(layout, setup)?;
     if let Some(stand_in) = setup.stand_in {
-        let failure = format!("the rig lacks the trait of {stand_in:?}");
-        command::wait_until(READY_TIMEOUT, Duration::from_secs(1), &failure, || {
-            stand_in.is_in_effect(layout, setup)
-        })?;
+        stand_in.wait_until_in_effect(layout, setup)?;
     }
     link_programs(layout, &setup.programs)
 }

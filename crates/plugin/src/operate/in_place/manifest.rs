@@ -114,7 +114,7 @@ pub(super) fn tidy(spec: &mut Value, original: &Original, restore: &Restore) {
     set(spec, RESTORE, before.pointer(RESTORE).filter(|it| it["optional"] == true).cloned());
 }
 
-/// The same for [`for_former_volumes`].
+/// Takes back the version and the image that [`for_former_volumes`] has written.
 pub(super) fn unpin(spec: &mut Value, original: &Original) {
     take_back(spec, &original.object["spec"], &running_spec(original));
 }
