@@ -24,14 +24,36 @@ const NOTES: &str = "SELECT string_agg(note, ' ' ORDER BY note) FROM notes";
 /// The page's sites and repositories. Each bucket becomes a prefix in the store of the namespace `home`.
 fn manifest_for_rig(manual: &mut ManualWalkthrough, home: &str, instances: usize) -> Result<Value> {
     let mut spec = manual.yaml("partner: west")?["spec"].take();
+    use_store_of(home, &mut spec)?;
+    Ok(json!({"spec": {"instances": instances, "site": spec["site"], "backup": spec["backup"],
+        "appPasswordSecret": spec["appPasswordSecret"], "superuserPasswordSecret": spec["superuserPasswordSecret"]}}))
+}
+
+fn use_store_of(home: &str, spec: &mut Value) -> Result<()> {
     for repository in spec["backup"]["repositories"].as_array_mut().context("the page has no repositories")? {
         let mut s3 = store::s3()["s3"].take();
         s3["endpoint"] = json!(format!("s3.{home}.svc:7070"));
         s3["prefix"] = repository["s3"]["bucket"].take();
         repository["s3"] = s3;
     }
-    Ok(json!({"spec": {"instances": instances, "site": spec["site"], "backup": spec["backup"],
-        "appPasswordSecret": spec["appPasswordSecret"], "superuserPasswordSecret": spec["superuserPasswordSecret"]}}))
+    Ok(())
+}
+
+/// Restores the commits that west has left behind. `abandoned` is what the page's commands have printed.
+async fn rescue(
+    world: &E2eWorld,
+    manual: &mut ManualWalkthrough,
+    [east, west]: [&Cluster; 2],
+    abandoned: &str,
+) -> Result<()> {
+    let mut manifest = manual.yaml("name: rescue")?;
+    use_store_of(&east.namespace, &mut manifest["spec"])?;
+    manifest["spec"]["bootstrap"]["restore"] =
+        serde_json::from_str(abandoned.lines().last().unwrap_or_default())?;
+    let copy = Cluster::apply(world, &west.namespace, manifest).await?;
+    expect_condition(world, &copy, types::READY, "True", "").await?;
+    expect_notes(world, &copy, "rescue-0", "before extra").await?;
+    copy.delete_and_wait(world).await
 }
 
 /// Follows the page up to its first switchover. `more` is merged into the spec of west.
@@ -124,6 +146,7 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     for pod in ["pg-0", "pg-1"] {
         expect_notes(world, west, pod, "before later").await?;
     }
+    Box::pin(rescue(world, &mut manual, [east, west], &abandoned)).await?;
 
     expect_condition(world, east, types::BACKUP_HEALTHY, "True", "").await?;
     west.delete_and_wait(world).await?;
