@@ -38,8 +38,13 @@ pub(crate) async fn with_cluster(world: &E2eWorld) -> Result<()> {
             HANG_LIMIT,
         )?;
         let logs = ["kubectl", "logs", "-n", &namespace, "-l", labels::PROXY, "--tail=-1", "--ignore-errors"];
-        let log = world.rig(&logs).await?;
-        ensure!(log.contains("listening for clients") && !log.contains("cannot resolve"), "{log}");
+        // The kubelet refuses the log until it has noticed the container's start, and a proxy may serve before that.
+        let log = wait::until("a proxy's log", HANG_LIMIT, async || {
+            let log = world.rig(&logs).await?;
+            Ok(if log.contains("listening for clients") { Ok(log) } else { Err(log) })
+        })
+        .await?;
+        ensure!(!log.contains("cannot resolve"), "{log}");
         world.remove_namespace(&namespace).await?;
     }
     Ok(())
