@@ -32,7 +32,8 @@ pub(crate) async fn replace(world: &E2eWorld) -> Result<()> {
     let bench = Workbench::start(world, &cluster, None).await?;
     let uri = bench.uri(PROXIED).await?;
     bench.create_tables(&uri).await?;
-    sql(world, &cluster, "CREATE TABLE ballast AS SELECT repeat('x', 1000) FROM generate_series(1, 50000)")
+    // The data alone must exceed the limit for 256Mi, because the amount of WAL differs from run to run.
+    sql(world, &cluster, "CREATE TABLE ballast AS SELECT repeat('x', 1000) FROM generate_series(1, 130000)")
         .await?;
     let pgbench = bench.start_pgbench(&uri, WRITES, "prepared").await?;
 
