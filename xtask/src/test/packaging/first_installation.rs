@@ -34,11 +34,12 @@ pub(super) fn run(cache: &Cache) -> Result<()> {
     let (build, rest) = commands.split_once('\n').context("the README has only one command")?;
     let (install, psql) = rest.trim().rsplit_once('\n').context("the README has no command for psql")?;
 
+    // The rig comes first, so that one which is in use ends the test before the long build.
+    let _rig = empty_rig()?;
     let docker = DockerEngine::start(cache)?;
     make_rust_stand_in(cache, &docker)?;
     build_cold(&docker, &format!("{build} {BUILD_OPTIONS}"))?;
 
-    let _rig = empty_rig()?;
     registry.serve_in_node()?;
     name_postgres_stand_in()?;
     let rig = command::output(&mut checkout::xtask(["rig", "env"])?)?;
