@@ -27,6 +27,10 @@ const OF_OLD: &str = "
                       AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database())),
                   (SELECT string_agg(item::text, ' ' ORDER BY item::text) FROM pg_default_acl, unnest(defaclacl) item
                     WHERE defaclrole = 'old'::regrole))";
+/// Fills three quarters of the lock table, whose default size has doubled with PostgreSQL 19.
+const TOO_MANY_OBJECTS: &str = "
+    SELECT count(lo_create(0)) FROM generate_series(1,
+        current_setting('max_locks_per_transaction')::int * current_setting('max_connections')::int * 3 / 4)";
 
 /// The roles `old`, `new` and `reader`, and the private database `shop` of `old` with the schema `s`.
 async fn shop(one: &PgMember, namespace: &str) -> DatabaseResource {
@@ -106,8 +110,9 @@ each_major!(a_refused_owner_changes_nothing_and_the_advised_sql_works, async |la
     assert_eq!(refusal("theirs", Some("team-a")).await.0, OwnerObstacle::OtherNamespace("theirs".into()));
     run_as(&one, "old", "shop", "CREATE FUNCTION f() RETURNS int SECURITY DEFINER RETURN 1").await.unwrap();
     assert_eq!(refusal("new", None).await.0, OwnerObstacle::SecurityDefiner("public.f()".into()));
-    inside.sql("DROP FUNCTION public.f; SELECT count(lo_create(0)) FROM generate_series(1, 3300)").await;
-    inside.sql("SET LOCAL ROLE old; SELECT count(lo_create(0)) FROM generate_series(1, 5000)").await;
+    inside.sql("DROP FUNCTION public.f").await;
+    inside.sql(TOO_MANY_OBJECTS).await;
+    inside.sql(&format!("SET LOCAL ROLE old; {TOO_MANY_OBJECTS}")).await;
     assert!(matches!(refusal("new", None).await.0, OwnerObstacle::TooManyObjects(_)));
     inside
         .sql("SELECT count(lo_unlink(oid)) FROM pg_largeobject_metadata WHERE lomowner = 'old'::regrole")
