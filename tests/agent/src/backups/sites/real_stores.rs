@@ -69,8 +69,8 @@ pub(super) async fn idle_pair_lists_little(sites: &Sites) -> Result<()> {
     }
     sites.start().await?;
     sites.west.expect("SELECT pg_is_in_recovery()::text", "true").await?;
-    // The last WAL of the setup must have arrived. A new server writes some for over a minute, because
-    // autovacuum takes that long to visit every database once.
+    // The last WAL of the setup must have arrived. A new server still writes some after a minute, probably
+    // because autovacuum takes that long to visit every database once.
     sleep(Duration::from_secs(100)).await;
     let fresh = count_lists_of_a_minute(store, "an idle pair").await;
 
