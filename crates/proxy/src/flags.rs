@@ -91,7 +91,7 @@ pub struct Flags {
     pub drain_timeout: Duration,
     /// How long a client has for its part of a login. The wait for a primary does not count.
     #[arg(long = "login-timeout-ms", env = "MATRIARCH_LOGIN_TIMEOUT_MS", value_name = "MS")]
-    #[arg(default_value = "10000", value_parser = milliseconds)]
+    #[arg(default_value = "60000", value_parser = milliseconds)]
     pub login_timeout: Duration,
     /// How many logins may be unfinished at once. One more replaces the oldest.
     #[arg(long, env = "MATRIARCH_MAX_LOGINS", default_value_t = 1024)]

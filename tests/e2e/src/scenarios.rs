@@ -372,7 +372,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario!(long "drivers", "each driver connects with the Secret as its documentation describes", rig: true,
         |world| drivers::connect(world)).needing("image=drivers").side_by_side(),
     scenario!(long "drivers-time-zones", "Java logs in with a time zone whose old name the image lacks", rig: true,
-        |world| drivers::connect_with_old_names(world)).needing("image=drivers"),
+        |world| drivers::connect_with_old_names(world)).needing("image=drivers").side_by_side(),
     scenario!(long "drivers-pools", "each driver's pool goes on by itself after the primary's pod was deleted under load", rig: true,
         |world| drivers::recover(world)).needing("image=drivers").side_by_side(),
     scenario!(long "backup-failover", "archived and backed up to S3 through a failover, and restored into a second cluster", rig: true,

@@ -20,6 +20,7 @@ pub(in crate::proxy) async fn refusals_harm_no_other_session(cluster: &ProxiedCl
     }
     too_many(cluster).await.context("too many")?;
     unfinished_logins(cluster).await.context("unfinished logins")?;
+    slow_login(cluster).await.context("a slow login")?;
     ensure!(bystander.text("SELECT 1").await? == "1");
     Ok(())
 }
@@ -146,5 +147,16 @@ async fn unfinished_logins(cluster: &ProxiedCluster) -> Result<()> {
     handshake.send(&[0x16]).await?;
     handshake.read_to_end().await?;
     ensure!(metric(&proxy, "logins_total{result=\"timed_out\"}").await? == 4);
+    Ok(())
+}
+
+/// A JVM that starts with little CPU can need more than ten seconds for TLS and SCRAM, and PostgreSQL lets it in.
+async fn slow_login(cluster: &ProxiedCluster) -> Result<()> {
+    let proxy = cluster.start_proxy(1, &[]).await?;
+    let mut client = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
+    sleep(Duration::from_secs(11)).await;
+    let greeting = client.log_in(V3_0, &[]).await?;
+    ensure!(greeting.sqlstate() == "00000", "{greeting:?}");
+    ensure!(client.text("SELECT 1").await? == "1");
     Ok(())
 }
