@@ -1,5 +1,6 @@
 //! Tests of the WAL archive and the backups, with real agents, pgBackRest and an S3 server on loopback.
 
+mod barriers;
 mod chain;
 mod failover;
 mod fixture;
@@ -26,7 +27,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 35] = [
+const TESTS: [(&str, Test); 36] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
@@ -37,6 +38,7 @@ const TESTS: [(&str, Test); 35] = [
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("window-after-failover", |it| Box::pin(failover::window_keeps_its_end(it))),
     ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
+    ("archive-holds-nothing-up", |it| Box::pin(barriers::pass_while_the_store_is_away(it))),
     ("archive-with-a-hole", |it| Box::pin(failover::window_begins_after_a_hole(it))),
     ("identity-instead-of-keys", |it| Box::pin(identity::replaces_keys(it))),
     ("identity-for-a-restore", |it| Box::pin(identity::serves_a_restore(it))),

@@ -2,7 +2,8 @@
 //!
 //! The agent does the work, because only it knows which member leads and which files are already archived.
 //! While the backup store is down, the command waits instead of failing, because each failure would add lines
-//! to PostgreSQL's log. The agent terminates the command before it stops PostgreSQL (`postgres::wal::archiver`).
+//! to PostgreSQL's log. The agent terminates the command before it stops PostgreSQL, and whenever PostgreSQL
+//! waits for its archiver (`postgres::wal::archiver`).
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;

@@ -1,9 +1,9 @@
-//! Suspends archiving before a stop, because a slow `archive_command` can delay a fast stop by minutes (P17).
+//! Keeps a slow `archive_command` from delaying the server, and reads which files wait for it.
 //!
-//! PostgreSQL waits for a running archive command before it stops. So this module sets `archive_command` to
-//! an empty string and then terminates the running command. The archiver process itself is never signaled. No
-//! WAL is lost, because a segment stays in `pg_wal` until it is archived. `archive_mode` is left alone,
-//! because changing it needs a restart. Tested by `tests/servers/planned_stop.rs`.
+//! PostgreSQL waits for a running archive command before it stops, which can take minutes (P17). So [`suspend`]
+//! sets `archive_command` to an empty string and then terminates the running command. The archiver process
+//! itself is never signaled. No WAL is lost, because a segment stays in `pg_wal` until it is archived.
+//! `archive_mode` is left alone, because changing it needs a restart. Tested by `tests/servers/planned_stop.rs`.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::server::signal;
 use crate::settings::reload::{ReloadError, reload};
 use crate::settings::{ArchiveMode, ServerSettings, ServerSettingsError};
 
-/// Why archiving may still delay the stop.
+/// Why archiving may still delay the server.
 #[derive(Debug, thiserror::Error)]
 pub enum ArchiverError {
     #[error("cannot write the empty archive command")]
@@ -58,10 +58,7 @@ pub async fn suspend(
         let archivers = find_archivers(session).await?;
         let mut running = 0;
         for (pid, _) in &archivers {
-            for child in procfs::descendants(*pid).map_err(ArchiverError::Processes)? {
-                running += 1;
-                signal(child, Signal::TERM).map_err(ArchiverError::Processes)?;
-            }
+            running += terminate_command(*pid)?;
         }
         if running == 0 && archivers.iter().all(|(_, idle)| *idle) {
             return Ok(());
@@ -71,6 +68,33 @@ pub async fn suspend(
         }
         deadline.sleep(Duration::from_millis(10)).await;
     }
+}
+
+/// Terminates the running `archive_command` if a process of the server waits at a barrier. Returns whether it did.
+///
+/// Every process must acknowledge a barrier, and the archiver cannot while its command runs. `DROP DATABASE`,
+/// its replay on a standby and, from PostgreSQL 19 on, a promotion wait at one. After an ordinary failure of
+/// the command, the archiver would sleep for a second first. After a signal, it exits at once, and the
+/// postmaster starts another, which asks for the same file again.
+pub async fn give_way_to_barrier(session: &Session) -> Result<bool, ArchiverError> {
+    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'ProcSignalBarrier')";
+    if !session.value::<bool>("look for a barrier", QUERY, &[]).await? {
+        return Ok(false);
+    }
+    let mut terminated = 0;
+    for (pid, _) in find_archivers(session).await? {
+        terminated += terminate_command(pid)?;
+    }
+    Ok(terminated > 0)
+}
+
+/// Signals the processes of the archiver's command, and returns their number.
+fn terminate_command(archiver: i32) -> Result<usize, ArchiverError> {
+    let processes = procfs::descendants(archiver).map_err(ArchiverError::Processes)?;
+    for process in &processes {
+        signal(*process, Signal::TERM).map_err(ArchiverError::Processes)?;
+    }
+    Ok(processes.len())
 }
 
 /// Removes the `.done` files that mark segments as archived. PostgreSQL will then archive these segments

@@ -1,12 +1,14 @@
 //! Answers PostgreSQL's `archive_command` (`crate::cli::archive_command`), which sends one request per WAL file.
 //!
-//! The agent abandons a request whose connection closes, because that means PostgreSQL is about to stop.
+//! The agent abandons a request whose connection closes, because that means its command was terminated.
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::GapCause;
+use postgres::wal::archiver;
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::Mutex;
@@ -22,6 +24,10 @@ use crate::server::local_server::LocalServer;
 const SOCKET_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// How often the size of the unarchived segments is checked against its limit.
 const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// How often a waiting command is checked for holding up the server. A promotion can take this much longer.
+const BARRIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// The pause after a failed check is longer, because PostgreSQL logs each login that it refuses during a start.
+const BARRIER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Answers requests on the agent's Unix socket for `archive_command`. Never returns.
 pub(crate) async fn serve(context: Arc<BackupContext>) {
@@ -76,6 +82,29 @@ async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, 
             }
         }
         _ = read.read_line(&mut rest) => {}
+        never = keep_giving_way(&context.server) => match never {},
+    }
+}
+
+/// Terminates the waiting command whenever PostgreSQL needs its archiver back. Otherwise a promotion could
+/// wait for the command, while the command waits for a leader.
+async fn keep_giving_way(server: &LocalServer) -> Infallible {
+    let give_way = async || anyhow::Ok(archiver::give_way_to_barrier(&*server.session().await?).await?);
+    loop {
+        tokio::time::sleep(BARRIER_CHECK_INTERVAL).await;
+        match give_way().await {
+            Ok(false) => {}
+            Ok(true) => tracing::info!(
+                "archive_command was terminated, because PostgreSQL waited for its archiver; it runs again soon"
+            ),
+            Err(error) => {
+                tracing::debug!(
+                    error = format!("{error:#}"),
+                    "cannot tell whether PostgreSQL waits for its archiver"
+                );
+                tokio::time::sleep(BARRIER_RETRY_INTERVAL).await;
+            }
+        }
     }
 }
 
