@@ -27,7 +27,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 36] = [
+const TESTS: [(&str, Test); 37] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
@@ -39,6 +39,7 @@ const TESTS: [(&str, Test); 36] = [
     ("window-after-failover", |it| Box::pin(failover::window_keeps_its_end(it))),
     ("archive-in-parallel", |it| Box::pin(parallel::overtaken_segment_is_archived(it))),
     ("archive-holds-nothing-up", |it| Box::pin(barriers::pass_while_the_store_is_away(it))),
+    ("archive-and-locked-catalog", |it| Box::pin(barriers::pass_without_a_session(it))),
     ("archive-with-a-hole", |it| Box::pin(failover::window_begins_after_a_hole(it))),
     ("identity-instead-of-keys", |it| Box::pin(identity::replaces_keys(it))),
     ("identity-for-a-restore", |it| Box::pin(identity::serves_a_restore(it))),
@@ -100,6 +101,7 @@ pub(crate) fn trials() -> Vec<Trial> {
                 format!("backup-tools major={}", released::MAJOR)
             }
             "users-settings" => "backup-tools major=17".to_owned(),
+            "archive-and-locked-catalog" => "backup-tools major=19".to_owned(),
             _ if LONG.contains(&name) => "backup-tools long".to_owned(),
             _ => "backup-tools".to_owned(),
         })

@@ -58,7 +58,10 @@ pub async fn suspend(
         let archivers = find_archivers(session).await?;
         let mut running = 0;
         for (pid, _) in &archivers {
-            running += terminate_command(*pid)?;
+            for child in procfs::descendants(*pid).map_err(ArchiverError::Processes)? {
+                running += 1;
+                terminate_command(child)?;
+            }
         }
         if running == 0 && archivers.iter().all(|(_, idle)| *idle) {
             return Ok(());
@@ -70,31 +73,21 @@ pub async fn suspend(
     }
 }
 
-/// Terminates the running `archive_command` if a process of the server waits at a barrier. Returns whether it did.
+/// Whether a process of the server waits at a barrier.
 ///
 /// Every process must acknowledge a barrier, and the archiver cannot while its command runs. `DROP DATABASE`,
-/// its replay on a standby and, from PostgreSQL 19 on, a promotion wait at one. After an ordinary failure of
-/// the command, the archiver would sleep for a second first. After a signal, it exits at once, and the
-/// postmaster starts another, which asks for the same file again.
-pub async fn give_way_to_barrier(session: &Session) -> Result<bool, ArchiverError> {
-    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'ProcSignalBarrier')";
-    if !session.value::<bool>("look for a barrier", QUERY, &[]).await? {
-        return Ok(false);
-    }
-    let mut terminated = 0;
-    for (pid, _) in find_archivers(session).await? {
-        terminated += terminate_command(pid)?;
-    }
-    Ok(terminated > 0)
+/// its replay on a standby and, from PostgreSQL 19 on, a promotion wait at one.
+pub async fn is_barrier_awaited(session: &Session) -> Result<bool, SqlError> {
+    // The view `pg_stat_activity` would wait for a lock on the catalogs of roles and databases.
+    const QUERY: &str =
+        "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'ProcSignalBarrier')";
+    session.value("look for a barrier", QUERY, &[]).await
 }
 
-/// Signals the processes of the archiver's command, and returns their number.
-fn terminate_command(archiver: i32) -> Result<usize, ArchiverError> {
-    let processes = procfs::descendants(archiver).map_err(ArchiverError::Processes)?;
-    for process in &processes {
-        signal(*process, Signal::TERM).map_err(ArchiverError::Processes)?;
-    }
-    Ok(processes.len())
+/// Terminates a process of `archive_command`. After an ordinary failure of its command, the archiver sleeps for
+/// a second. After a signal, it exits at once. The postmaster starts another, which asks for the same file.
+pub fn terminate_command(process: i32) -> Result<(), ArchiverError> {
+    signal(process, Signal::TERM).map_err(ArchiverError::Processes)
 }
 
 /// Removes the `.done` files that mark segments as archived. PostgreSQL will then archive these segments

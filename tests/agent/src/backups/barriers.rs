@@ -30,6 +30,24 @@ pub(super) async fn pass_while_the_store_is_away(cluster: &BackedUpCluster) -> a
     })
     .await?;
 
+    fail_over_and_archive(cluster, &segment).await
+}
+
+/// The primary is lost while it has locked a catalog that every login reads. So the standby's agent cannot ask
+/// PostgreSQL whether the promotion waits for the archiver.
+pub(super) async fn pass_without_a_session(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    cluster.start(2).await?;
+    cluster.store.stop();
+    let segment = cluster.switch_wal("pg-0").await?;
+    cluster.wait_for_mark("pg-1", &format!("{segment}.ready")).await?;
+    let session = Session::open(&cluster.member("pg-0").layout, LONG_TIMEOUT).await?;
+    session.batch("lock a catalog", "BEGIN; REINDEX TABLE pg_class").await?;
+    let locked = cluster.switch_wal("pg-0").await?;
+    cluster.wait_for_mark("pg-1", &format!("{locked}.ready")).await?;
+    fail_over_and_archive(cluster, &segment).await
+}
+
+async fn fail_over_and_archive(cluster: &BackedUpCluster, segment: &str) -> anyhow::Result<()> {
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     cluster.member("pg-0").kill();
     cluster.wait_for_roles("the failover", "pg-1", None).await?;

@@ -2,7 +2,6 @@
 //!
 //! The agent abandons a request whose connection closes, because that means its command was terminated.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,7 +25,7 @@ const SOCKET_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 const BACKLOG_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// How often a waiting command is checked for holding up the server. A promotion can take this much longer.
 const BARRIER_CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// The pause after a failed check is longer, because PostgreSQL logs each login that it refuses during a start.
+/// A failed check is repeated once after this time, so that an ordinary start does not end the command.
 const BARRIER_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Answers requests on the agent's Unix socket for `archive_command`. Never returns.
@@ -67,6 +66,7 @@ fn listen(context: &BackupContext) -> anyhow::Result<UnixListener> {
 }
 
 async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, stream: UnixStream) {
+    let command = stream.peer_cred().ok().and_then(|peer| peer.pid());
     let (read, mut write) = stream.into_split();
     let mut read = BufReader::new(read);
     let mut file = String::new();
@@ -82,29 +82,34 @@ async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, 
             }
         }
         _ = read.read_line(&mut rest) => {}
-        never = keep_giving_way(&context.server) => match never {},
+        () = wait_until_in_the_way(&context.server) => give_way(command),
     }
 }
 
-/// Terminates the waiting command whenever PostgreSQL needs its archiver back. Otherwise a promotion could
-/// wait for the command, while the command waits for a leader.
-async fn keep_giving_way(server: &LocalServer) -> Infallible {
-    let give_way = async || anyhow::Ok(archiver::give_way_to_barrier(&*server.session().await?).await?);
+/// Returns when PostgreSQL waits for its archiver, or may do so unseen because it accepts no session. Otherwise
+/// a promotion could wait for the command, while the command waits for a leader.
+async fn wait_until_in_the_way(server: &LocalServer) {
+    let is_awaited = async || archiver::is_barrier_awaited(&*server.session().await.ok()?).await.ok();
     loop {
         tokio::time::sleep(BARRIER_CHECK_INTERVAL).await;
-        match give_way().await {
-            Ok(false) => {}
-            Ok(true) => tracing::info!(
-                "archive_command was terminated, because PostgreSQL waited for its archiver; it runs again soon"
-            ),
-            Err(error) => {
-                tracing::debug!(
-                    error = format!("{error:#}"),
-                    "cannot tell whether PostgreSQL waits for its archiver"
-                );
-                tokio::time::sleep(BARRIER_RETRY_INTERVAL).await;
-            }
+        let mut answer = is_awaited().await;
+        if answer.is_none() {
+            tokio::time::sleep(BARRIER_RETRY_INTERVAL).await;
+            answer = is_awaited().await;
         }
+        if answer.unwrap_or(true) {
+            return;
+        }
+    }
+}
+
+/// Terminates the waiting command. If that fails, the command ends a little later, when its connection closes.
+fn give_way(command: Option<i32>) {
+    tracing::info!(
+        "archive_command is ended, because PostgreSQL may wait for its archiver; it runs again soon"
+    );
+    if let Some(Err(error)) = command.map(archiver::terminate_command) {
+        tracing::warn!(?error, "cannot signal archive_command");
     }
 }
 
