@@ -126,6 +126,16 @@ impl TestCluster {
         until(what, || self.record_with_roles(leader, standby).map(drop)).await
     }
 
+    /// Waits until the record has one electorate, with two standbys. While an earlier electorate without standbys
+    /// is still recorded, they cannot elect a leader, even if PostgreSQL already counts both.
+    pub(crate) async fn wait_for_two_voters(&self) -> anyhow::Result<()> {
+        until("two synchronous standbys", || match self.record().map(|it| it.electorates).as_deref() {
+            Some([only]) if only.members.len() == 2 => Ok(()),
+            other => Err(format!("{other:?}")),
+        })
+        .await
+    }
+
     pub(crate) async fn start_both(&self) -> anyhow::Result<()> {
         self.member("pg-0").start();
         self.wait_for_roles("the first leader", "pg-0", None).await?;

@@ -45,7 +45,7 @@ fn on_three(name: &str, test: impl AsyncFnOnce(&TestCluster) -> Result<()> + Sen
             cluster.member("pg-0").start();
             cluster.wait_for_roles("the first leader", "pg-0", None).await?;
             cluster.members[1..].iter().for_each(LocalMember::start);
-            wait_until_whole(&cluster).await?;
+            cluster.wait_for_two_voters().await?;
             wait_for_commits(&cluster).await?;
             test(&cluster).await
         };
@@ -143,7 +143,7 @@ async fn damage_backlog(cluster: &TestCluster, names: &[&str]) -> Result<()> {
     cluster.writer.stop();
     let flushed = "SELECT count(*)::text FROM pg_stat_replication WHERE flush_lsn = pg_current_wal_lsn()";
     wait_for_answer(primary, flushed, "2").await?;
-    wait_until_whole(cluster).await?;
+    cluster.wait_for_two_voters().await?;
     let (file, offset) = place.split_once(' ').context("no position")?;
     // This keeps clear of a page's header.
     let offset = offset.parse::<u64>()? / 64 * 64 + 63;
@@ -221,19 +221,11 @@ async fn verify_all(cluster: &TestCluster) -> Result<()> {
     for member in &cluster.members {
         cluster.writer.verify_rows(&member.layout, Some(WAIT_TIMEOUT)).await.context(member.name.clone())?;
     }
-    wait_until_whole(cluster).await
+    cluster.wait_for_two_voters().await
 }
 
 fn leader(cluster: &TestCluster) -> Result<&LocalMember> {
     Ok(cluster.member(&cluster.record().and_then(|record| record.leader).context("no leader")?.name.0))
-}
-
-async fn wait_until_whole(cluster: &TestCluster) -> Result<()> {
-    until("two synchronous standbys", || match cluster.record().map(|it| it.electorates).as_deref() {
-        Some([only]) if only.members.len() == 2 => Ok(()),
-        other => Err(format!("{other:?}")),
-    })
-    .await
 }
 
 async fn wait_for_commits(cluster: &TestCluster) -> Result<()> {

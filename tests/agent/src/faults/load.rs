@@ -49,6 +49,8 @@ async fn election_waits_for_a_slow_record(cluster: &TestCluster) -> Result<()> {
     for standby in standbys {
         wait_until_current(cluster, standby).await?;
     }
+    // On a busy machine, the standbys fall behind during the writes, and leave the electorate for a while.
+    cluster.wait_for_two_voters().await?;
     wait_until_holds(leader, BOTH_VOTE).await?;
     let replayers: Vec<_> =
         standbys.iter().filter_map(|it| it.process(": startup").and_then(Pid::from_raw)).collect();
