@@ -14,7 +14,8 @@ pub(crate) const REFERENCE: &str = "rig.test/matriarch:earlier";
 const PROGRAMS: [&str; 3] = ["agent", "operator", "proxy"];
 
 /// The commits of all releases, oldest first.
-pub(crate) const RELEASES: [&str; 5] = ["9e8ea5b", "27d33116", "6d29694f", "ac912a30", "3f0a8875"];
+pub(crate) const RELEASES: [&str; 6] =
+    ["9e8ea5b", "27d33116", "6d29694f", "ac912a30", "3f0a8875", "7c5386fe"];
 
 /// Loads the image of a git revision into the rig, in place of any other's. Returns the directory with its sources.
 pub(crate) fn load(revision: &str, profile: &str) -> Result<PathBuf> {
