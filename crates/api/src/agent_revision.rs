@@ -19,7 +19,7 @@ impl AgentRevision {
     /// The revision of the first release. It is assumed for an agent whose revision is not known.
     pub const FIRST: Self = Self(0);
     /// The revision of the agent that is built from this source.
-    pub const CURRENT: Self = Self(5);
+    pub const CURRENT: Self = Self(6);
     /// The session proxy in the image of an earlier revision can report a lost transaction as committed.
     pub const OLDEST_SAFE_PROXY: Self = Self(4);
 
@@ -176,6 +176,7 @@ capabilities! {
     MinTlsVersion: 5, Reported, "require TLS 1.3", ["postgres.minTlsVersion: 1.3"];
     OldTimeZones: 5, Awaited, "accept the old names of time zones, such as `US/Eastern`, if the image lacks them", [];
     RepositoryAsOf: 5, Unaffected, "restore from earlier versions of a bucket", ["bootstrap.restore.repositoryAsOf"];
+    SafeDefaults: 6, Awaited, "keep a cancelled commit waiting for standbys, and wait for a standby on another node", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].
