@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 pub const STATE_INTERVAL: Duration = Duration::from_millis(200);
 /// The agent revision of this source, which a proxy reports as its own.
-pub const REVISION: u32 = 5;
+pub const REVISION: u32 = 6;
 
 /// The first proxies did not report their revision.
 const fn unreported_revision() -> u32 {
