@@ -110,6 +110,9 @@ pub struct Announcement {
     pub released: bool,
     /// The sender's pod is terminating, so the sender cannot be a successor.
     pub terminating: bool,
+    /// The leader's pod is terminating, but it serves on without `terminating` until it has written its checkpoints.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub terminates_soon: bool,
     pub streams_from: Option<MemberId>,
     /// How far the sender has flushed WAL. For a shadow, this is the start of its spool's open segment.
     /// Damaged WAL counts only as far as it is readable.

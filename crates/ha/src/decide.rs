@@ -19,8 +19,10 @@ mod faulty_volume;
 mod fencing;
 mod forced_promotion;
 mod leader;
+mod lone_commits;
 mod new_term;
 mod passive;
+mod placement;
 mod recorded_leader;
 mod repair;
 mod shadow;
@@ -32,7 +34,6 @@ mod switchover;
 mod upgrade;
 mod upstream;
 mod votes;
-mod zones;
 
 #[cfg(test)]
 mod tests;

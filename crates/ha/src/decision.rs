@@ -64,6 +64,12 @@ pub enum Reason {
         /// The number of seal reports received.
         reports: usize,
     },
+    /// The election needs an unproven seal, so it waits for these voters, whose logs may be longer (§12).
+    AwaitsVoters {
+        voters: Vec<MemberName>,
+        /// Whether the election goes on without them after some time.
+        is_limited: bool,
+    },
     /// Another sealed member has a longer log, or has an equally long log and is preferred.
     AnotherIsBetter {
         member: MemberId,
@@ -74,6 +80,10 @@ pub enum Reason {
         epoch: Epoch,
         position: Position,
     },
+    /// The win needs the seal of a member that has restarted, so it does not prove that nothing is lost.
+    NeedsUnprovenSeal,
+    /// The leader was forced, or its cluster grows from one member. It commits alone until a standby joins.
+    CommitsAlone,
     /// The gate stays closed until enough standbys have flushed the epoch's first WAL record (I13).
     WaitingForQuorumFlush {
         flushed: usize,
@@ -202,6 +212,14 @@ impl Reason {
                 "it accepts clients once enough synchronous standbys stream from it"
             }
             Self::ElectorateNotSatisfied { .. } => "too few members are reachable for a safe election",
+            Self::AwaitsVoters { voters, is_limited } => {
+                let names: Vec<&str> = voters.iter().map(|name| name.0.as_str()).collect();
+                let how_long = if *is_limited { "a while " } else { "" };
+                return Some(format!(
+                    "members have restarted, so the election waits {how_long}for {}, which may have later commits",
+                    names.join(" and ")
+                ));
+            }
             Self::WalRemoved { .. } => {
                 "the leader no longer has the WAL that this member needs, and no archive delivers it, so it is cloned anew"
             }
@@ -230,6 +248,8 @@ impl Reason {
             | Self::SuspicionNotShared { .. }
             | Self::AnotherIsBetter { .. }
             | Self::Electing { .. }
+            | Self::NeedsUnprovenSeal
+            | Self::CommitsAlone
             | Self::AuthorityLost { .. }
             | Self::Superseded { .. }
             | Self::ElectorateChange { .. }
@@ -264,6 +284,7 @@ impl Reason {
                 | Self::WaitingForEndOfLog
                 | Self::WaitingForQuorumFlush { .. }
                 | Self::ElectorateNotSatisfied { .. }
+                | Self::AwaitsVoters { .. }
         )
     }
 
@@ -271,6 +292,7 @@ impl Reason {
     pub fn is_like(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Waiting { what }, Self::Waiting { what: other }) => what == other,
+            (Self::AwaitsVoters { .. }, _) => self == other,
             _ => std::mem::discriminant(self) == std::mem::discriminant(other),
         }
     }

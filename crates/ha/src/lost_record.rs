@@ -35,7 +35,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::decide::newest_known;
-use crate::electorate::Electorate;
 use crate::memory::Memory;
 use crate::record::{LeaderId, Record};
 use crate::self_report::older_life_may_lead;
@@ -216,14 +215,13 @@ fn is_last_term(record: &Record, named: &BTreeSet<MemberId>, answers: &BTreeMap<
 
 /// Every member that the record names as leader or in an electorate.
 fn members_of(record: &Record) -> BTreeSet<MemberId> {
-    let standbys = record.electorates.iter().flat_map(|electorate: &Electorate| electorate.members.clone());
-    let leaders = record.electorates.iter().map(|electorate| electorate.leader.clone());
-    standbys.chain(leaders).chain(record.leader.iter().map(LeaderId::member)).collect()
+    record.voters().cloned().chain(record.leader.iter().map(LeaderId::member)).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::electorate::Electorate;
     use crate::types::Incarnation;
 
     const NONE: BTreeSet<MemberName> = BTreeSet::new();

@@ -176,6 +176,10 @@ pub struct Record {
     /// with the seal of its leader. A commit needs w acknowledgments from just one: the electorate that
     /// `synchronous_standby_names` currently lists (§6).
     pub electorates: Vec<Electorate>,
+    /// The leader may commit alone even under `whenShort: block`, because it was the only member that could lead,
+    /// or was forced. Its first standby ends that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub may_commit_alone: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub handover: Option<Handover>,
     /// The primary's highest completed transaction id plus one, as read before the gate first opened in this
@@ -234,6 +238,7 @@ impl Record {
             timeline: Timeline(0),
             fork_lsn: None,
             electorates: Vec::new(),
+            may_commit_alone: false,
             handover: None,
             fence_xid: None,
             history: Vec::new(),
@@ -267,14 +272,15 @@ impl Record {
 
     /// Whether the records have the same epoch and generation but differ, which means that one was edited by
     /// hand. The comparison ignores `written`. It also ignores `lease_uid`, which a writer may not know, and
-    /// `switched_over`, which is lost if an older operator restores the record. Likewise it ignores the parts
-    /// of `site` that an older agent drops from its copy.
+    /// `switched_over`, which is lost if an older operator restores the record. Likewise it ignores
+    /// `may_commit_alone` and the parts of `site` that an older agent drops from its copy.
     pub fn contradicts(&self, other: &Self) -> bool {
         let same_write =
             self.generation > 0 && (self.epoch, self.generation) == (other.epoch, other.generation);
         let mut other = Self {
             lease_uid: self.lease_uid.clone(),
             switched_over: self.switched_over.clone(),
+            may_commit_alone: self.may_commit_alone,
             ..other.without_renewal()
         };
         if let Some((theirs, ours)) = other.site.as_mut().zip(self.site.as_ref()) {
@@ -292,6 +298,11 @@ impl Record {
     /// The newest electorate, from which the leader sets `synchronous_standby_names`.
     pub fn current_electorate(&self) -> Option<&Electorate> {
         self.electorates.last()
+    }
+
+    /// The standbys and the leaders of all electorates. A member can occur more than once.
+    pub fn voters(&self) -> impl Iterator<Item = &MemberId> {
+        self.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]))
     }
 
     /// The highest timeline that any term ever had. A new leader must choose a higher timeline (I11).

@@ -115,8 +115,10 @@ pub enum Rule {
     HoldStopsRelease,
     /// A held shadow is not cloned anew (§9).
     HoldStopsClone,
-    /// With `acrossZones`, a commit waits for one standby more than the leader's zone has (§6).
-    AckFromAnotherZone,
+    /// A commit waits for one standby more than the leader's node has, and with `acrossZones` its zone (§6).
+    AckFromElsewhere,
+    /// Under `whenShort: block`, a new cluster of several members opens only with a standby (§6).
+    NewClusterAwaitsStandby,
     /// A member of an electorate clones only after the leader has halted logical decoding (§10).
     CloneAfterHalt,
     /// A standby converts its copy only if its control file shows the leader's shutdown checkpoint (§11).
@@ -139,6 +141,8 @@ pub enum Rule {
     UnprovenSeals,
     /// A candidate that needs an unproven seal waits for the positions of all voters (§12).
     AwaitAllVoters,
+    /// Under `whenShort: block`, that wait has no limit, and includes stalled and passive voters (§12).
+    AwaitVotersWithoutLimit,
     /// In asynchronous mode, a restarted leader waits for nobody (§12).
     AsyncAwaitsNobody,
     /// A copy that lacks WAL which it wrote itself is cloned anew (§12).

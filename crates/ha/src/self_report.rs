@@ -107,6 +107,7 @@ impl Announcement {
             suspects: decision.suspects,
             released: decision.released,
             terminating: view.terminating && !decision.writes_checkpoints,
+            terminates_soon: view.terminating && decision.writes_checkpoints,
             streams_from,
             // Slots on other members keep WAL from this position on, and a shadow needs none that it has spooled.
             flushed: if view.role == Role::Shadow {

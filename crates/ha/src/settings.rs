@@ -109,7 +109,7 @@ impl Settings {
         Self {
             mode: DurabilityMode::Quorum,
             acks: 1,
-            when_short: WhenShort::Continue,
+            when_short: WhenShort::Block,
             across_zones: false,
             zones: BTreeMap::new(),
             max_lag_bytes: 16 << 20,

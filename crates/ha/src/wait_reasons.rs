@@ -69,7 +69,6 @@ awaited! {
     RecordOfUpgrade = "the record that commits the upgrade",
     CloneAfterUpgrade = "a committed epoch of the new system",
     SlowSeals = "the seals of standbys that are still working on them",
-    AllVoters = "the positions of all voters",
     Volume = "a successful probe of the volume",
     RepairTurn = "its turn to be repaired",
     Authority = "a confirmation, before anybody is served",
@@ -169,7 +168,7 @@ impl Awaited {
             Self::NamesInForce => "it waits for a change of synchronous_standby_names to take effect",
             Self::FenceXid => "it accepts clients once its first transaction as primary has been written",
             Self::Acknowledgers => {
-                "too few standbys acknowledge its writes; bring them back, or set spec.durability.whenShort to continue"
+                "it accepts clients once enough standbys have a copy; to accept them sooner and commit on one volume, set spec.durability.whenShort to continue"
             }
             Self::EndOfLease => {
                 "the former primary may still accept writes, so the failover waits until that is ruled out"
@@ -199,9 +198,6 @@ impl Awaited {
             }
             Self::CloneAfterUpgrade => {
                 "its data is from before the major upgrade, so it is cloned anew once another member runs as primary"
-            }
-            Self::AllVoters => {
-                "members have restarted, so the election waits a while for the others, which may have more WAL"
             }
             Self::Volume => "it starts PostgreSQL once its volume completes a write",
             Self::RepairTurn => "it is cloned anew once the leader is intact and the other standbys stream",

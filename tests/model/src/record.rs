@@ -83,6 +83,7 @@ pub struct ModelRecord {
     pub fork: Option<u8>,
     /// An election needs enough seals in each of these electorates.
     pub electorates: Vec<ModelElectorate>,
+    pub may_commit_alone: bool,
     /// Whether enough standbys have flushed the first WAL record of this epoch.
     pub committed: bool,
     pub terms: Vec<Term>,
@@ -124,6 +125,7 @@ impl ModelRecord {
                 ha::Electorate { members, acks: u32::from(one.acks), leader: one.leader.id() }
             })
             .collect();
+        real.may_commit_alone = self.may_commit_alone;
         real.fence_xid = self.committed.then_some(1);
         real.history = self
             .terms
@@ -171,6 +173,7 @@ impl ModelRecord {
             timeline: small(real.timeline.0),
             fork: real.fork_lsn.map(|at| small(at.0)),
             electorates,
+            may_commit_alone: real.may_commit_alone,
             committed: real.fence_xid.is_some(),
             terms,
             upgrades: RecordedUpgrades::of(real),

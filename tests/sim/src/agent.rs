@@ -246,6 +246,9 @@ impl World {
         self.drive_upgrade(m);
         self.observe_volume(m, life);
         let Some(mut view) = self.view_without_peers(m) else { return };
+        if !self.world_rules.block_by_default {
+            view.settings.when_short = ha::WhenShort::Continue;
+        }
         let Some(agent) = self.agent_mut(m, life) else { return };
         // The view borrows the announcements for this turn, because copying them slows every seed down.
         view.peers = std::mem::take(&mut agent.peers);
@@ -268,7 +271,8 @@ impl World {
         if !decision.actions.is_empty() && decision.because.is_empty() {
             self.report_violation(format!("R1: pg-{m} does {:?} and does not say why", decision.actions));
         }
-        self.note_limits_of_decision(&view, &decision);
+        self.note_limits_of_decision(m, &view, &decision);
+        self.note_choice_to_commit_alone(m, &view);
         self.note_read_epoch(life, &view);
         for action in decision.actions.clone() {
             self.judge_ordered(m, life, &view, &action);

@@ -184,8 +184,8 @@ impl World {
             }
             _ => {
                 self.settings.when_short = match self.settings.when_short {
-                    WhenShort::Continue if n > 2 => WhenShort::Block,
-                    _ => WhenShort::Continue,
+                    WhenShort::Continue => WhenShort::Block,
+                    WhenShort::Block => WhenShort::Continue,
                 };
             }
         }

@@ -16,6 +16,7 @@ pub(crate) mod pools;
 mod record;
 mod report;
 mod serving;
+mod two_copies;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -34,6 +35,10 @@ pub struct Oracle {
     pub acknowledged: u64,
     /// The first case that this world has reached and that the protocol does not cover.
     pub limit: Option<limits::Limit>,
+    /// The user has chosen to let the leader commit alone, and it has had no standby since.
+    may_commit_alone: bool,
+    /// The last member that tried to begin a term did so under `whenShort: continue`.
+    prefers_availability: bool,
     /// A second list of acknowledged commits, kept so that a bug in `relied_on` cannot hide a loss.
     notes: clients::ClientNotes,
     /// When the last commit was acknowledged.
@@ -240,6 +245,9 @@ impl World {
             return;
         }
         self.check_one_acknowledges(m);
+        if *names == Names::Alone {
+            self.judge_lone_commit(m, at);
+        }
         self.judge_acknowledgers(m, at, names);
         let Some(rec) = self.members.get(m).and_then(|member| member.data.as_ref()?.wal.at(at)) else {
             return;
@@ -300,6 +308,9 @@ impl World {
         // allowed to open its gate, because it shows only old data.
         if self.names_life_of(m) {
             self.judge_gate(m);
+            if self.newest().electorates.iter().all(|it| it.members.is_empty()) {
+                self.judge_lone_commit(m, first);
+            }
             self.must_hold_all(m, "S1");
         }
         if !self.is_forced_out(m) {

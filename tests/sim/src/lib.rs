@@ -19,6 +19,7 @@ pub mod dice;
 pub mod event;
 pub mod faults;
 pub mod features;
+mod human;
 pub mod invariants;
 pub mod labels;
 pub mod logical;

@@ -132,6 +132,15 @@ impl Mutation {
             |_, w| w.new_incarnation = false,
         )
         .focused(&["volume"]),
+        safety("no-commit-guard", "a cancel ends a commit's wait, and the client is told of a success (S11)", |_, w| {
+            w.commit_guard = false;
+        }),
+        safety("continue-by-default", "a leader commits alone although the user has not chosen that (S11)", |_, w| {
+            w.block_by_default = false;
+        }),
+        safety("new-cluster-opens-alone", "a new cluster of several members opens without a standby (S11)", |r, _| {
+            r.switch_off(Rule::NewClusterAwaitsStandby);
+        }),
         safety("blind-put", "the record is written without comparing versions (§2)", |_, w| {
             w.compare_and_swap = false;
         }),
@@ -496,7 +505,7 @@ impl Mutation {
         .needing(Feature::Pools)
         .standing_still(),
         safety("acks-within-zone", "a commit waits only for as many standbys as the leader's zone has (§6)", |r, _| {
-            r.switch_off(Rule::AckFromAnotherZone);
+            r.switch_off(Rule::AckFromElsewhere);
         })
         .needing(Feature::Zones)
         .standing_still(),

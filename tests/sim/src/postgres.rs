@@ -416,8 +416,18 @@ impl World {
         let flushed = member
             .primary()
             .is_none_or(|primary| primary.senders.values().all(|sender| sender.flushed >= Some(end)));
-        if !flushed && now.saturating_sub(since) < SECOND {
+        // The commit guard holds a fast shutdown up, so the agent kills a server whose commits nobody acknowledges.
+        let is_held =
+            self.world_rules.commit_guard && member.primary().is_some_and(|it| !it.waiting.is_empty());
+        let waited = now.saturating_sub(since);
+        if (!flushed && waited < SECOND) || (is_held && waited < 3 * SECOND) {
             self.later(20 * MS, Event::Stopping { m, pg, agent, since });
+            return;
+        }
+        if is_held {
+            self.say(|| format!("pg-{m} is killed, because commits hold up its stop"));
+            self.kill_postgres(m);
+            self.end_stop(m, agent);
             return;
         }
         let was_standby = member.primary().is_none();
@@ -436,6 +446,10 @@ impl World {
             }
         }
         self.say(|| format!("pg-{m} has stopped cleanly at {end}"));
+        self.end_stop(m, agent);
+    }
+
+    fn end_stop(&mut self, m: usize, agent: u64) {
         if let Some(agent) = self.agent_mut(m, agent) {
             agent.busy = None;
         }

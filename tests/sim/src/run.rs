@@ -11,6 +11,7 @@ use crate::dice::{Dice, SECOND};
 use crate::event::Event;
 use crate::faults;
 use crate::features::{Feature, Features};
+use crate::human;
 use crate::invariants::asynchronous::max_lag;
 use crate::invariants::limits::Limit;
 use crate::logical::LogicalCounts;
@@ -52,7 +53,8 @@ pub struct SeedOutcome {
     pub acknowledged: u64,
     pub elections: u64,
     pub epochs: u64,
-    /// The cluster needs a human, so recovery (L1) is not checked. The possible causes (§1, §2, §4 step 10):
+    /// The cluster needs a human, so it must only serve after a forced promotion (L5). The possible causes:
+    /// - An election waits for a voter that has become passive or was removed.
     /// - Every copy except the leader's has an unfinished rewind.
     /// - The leader's pod has moved to another node, and its volume lacks commits.
     /// - Two members started on each other's volumes.
@@ -220,8 +222,10 @@ fn recovers_early(world: &mut World) -> bool {
 
 fn run_to_end(world: &mut World, features: Features) -> SeedOutcome {
     let is_early = recovers_early(world);
-    let waits_for_human =
-        !is_early && (leader_has_last_copy(world) || world.lost_leader || world.lost_too_much());
+    let waits_for_human = !is_early && human::is_awaited(world);
+    if world.violation.is_none() && waits_for_human {
+        human::force_promotion(world);
+    }
     if world.violation.is_none() && !waits_for_human {
         check_recovered(world);
         if let Some(wrong) =
@@ -304,14 +308,6 @@ fn check_authority(world: &mut World) {
 
 fn operator_writes(world: &World) -> u64 {
     world.operators.as_ref().map_or(0, |operators| operators.writes)
-}
-
-/// Whether every copy except the recorded leader's has an unfinished rewind.
-fn leader_has_last_copy(world: &World) -> bool {
-    let leader = world.leader();
-    let mut others =
-        world.active_members().filter(|(m, member)| Some(*m) != leader && !member.zombie).peekable();
-    leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
 }
 
 /// Checks that the cluster has recovered (L1). The leader must have an open gate and acknowledge commits. The

@@ -327,6 +327,9 @@ fn change_settings(world: &mut World, what: &[&str]) -> anyhow::Result<()> {
         ["never", name] => {
             world.settings.electable.remove(&ha::MemberName((*name).to_owned()));
         }
+        ["electable", name] => {
+            world.settings.electable.insert(ha::MemberName((*name).to_owned()));
+        }
         ["priority", name, value] => {
             world.settings.priorities.insert(ha::MemberName((*name).to_owned()), value.parse()?);
         }

@@ -170,7 +170,7 @@ impl ModelServers {
         {
             self.rows.remove(&rec.id);
         }
-        self.world.cancel(m, life, at);
+        self.world.end_wait(m, life, at);
         self.settle();
     }
 

@@ -144,7 +144,7 @@ impl World {
         world
     }
 
-    /// A world without random faults.
+    /// A world without random faults. It has `whenShort: continue`, so that a script can leave the leader alone.
     pub fn quiet(members: usize, seed: u64, rules: Rules, world_rules: WorldRules) -> Self {
         let mut world = Self::of(members, seed, rules, world_rules, false);
         world.net.heal();
@@ -153,7 +153,8 @@ impl World {
         world.weak_commits = 0;
         world.weak_usually = 0;
         world.calm = true;
-        world.settings = Settings::new(world.settings.electable);
+        world.settings =
+            Settings { when_short: ha::WhenShort::Continue, ..Settings::new(world.settings.electable) };
         for member in &mut world.members {
             member.settings = world.settings.clone();
         }
@@ -167,8 +168,10 @@ impl World {
         if n > 3 && dice.permille(400) {
             settings.acks = 2;
         }
-        if n > 2 && dice.permille(150) {
-            settings.when_short = ha::WhenShort::Block;
+        // Most users of two members choose `continue`, and most others keep the default.
+        let blocks = if n > 2 { dice.permille(650) } else { seed.is_multiple_of(4) };
+        if !blocks {
+            settings.when_short = ha::WhenShort::Continue;
         }
         let net = Network::new(n, &mut dice);
         if dice.permille(150) {

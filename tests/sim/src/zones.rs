@@ -1,4 +1,5 @@
-//! Worlds with `acrossZones`. Once such a world has settled, it loses each zone in turn (S1, L1).
+//! Worlds with `acrossZones`, or with members that share nodes. Once such a world has settled, it loses each zone
+//! or node in turn (S1, L1).
 
 use std::collections::BTreeSet;
 
@@ -6,6 +7,7 @@ use ha::WhenShort;
 
 use crate::dice::{Dice, MS, SECOND};
 use crate::event::Event;
+use crate::member::Member;
 use crate::run::{check_recovered, run_until};
 use crate::world::World;
 
@@ -14,21 +16,32 @@ const CUT_OFF: u64 = 500 * MS;
 const OUTAGE: u64 = 15 * SECOND;
 const RECOVERY: u64 = 40 * SECOND;
 
-/// Puts the members into two or three zones. A generator of its own keeps the rest of the seed's world.
+/// Puts the members into two or three zones, or on that many nodes. A generator of its own keeps the rest of the
+/// seed's world.
 pub(crate) fn assign_zones(world: &mut World) {
     let mut dice = Dice::new(world.seed ^ 0x20E5);
-    world.settings.across_zones = true;
-    for (m, member) in world.members.iter().enumerate() {
+    world.settings.across_zones = !world.seed.is_multiple_of(3);
+    for (m, member) in world.members.iter_mut().enumerate() {
         let zone = if m < 2 { m } else { dice.index(3) };
         world.settings.zones.insert(member.name.clone(), format!("zone{zone}"));
+        if !world.settings.across_zones {
+            member.node = zone as u64;
+        }
     }
     for member in &mut world.members {
         member.settings = world.settings.clone();
     }
 }
 
+/// The zone or the node whose loss must not stop the others. `None` in a world without this feature.
+fn place_of(world: &World, member: &Member) -> Option<String> {
+    let zone = world.settings.zones.get(&member.name)?;
+    Some(if world.settings.across_zones { zone.clone() } else { format!("node-{}", member.node) })
+}
+
 pub(crate) fn lose_each_zone(world: &mut World) {
-    let zones: BTreeSet<String> = world.settings.zones.values().cloned().collect();
+    let members = world.members.iter().filter(|member| !member.zombie);
+    let zones: BTreeSet<String> = members.filter_map(|member| place_of(world, member)).collect();
     // A single member has only one zone, and nothing survives its loss.
     if zones.len() < 2 {
         return;
@@ -43,7 +56,7 @@ pub(crate) fn lose_each_zone(world: &mut World) {
 
 fn lose_zone(world: &mut World, zone: &String) {
     let (inside, outside): (Vec<usize>, Vec<usize>) = (0..world.member_count())
-        .partition(|m| world.members.get(*m).and_then(|it| world.settings.zones.get(&it.name)) == Some(zone));
+        .partition(|m| world.members.get(*m).and_then(|it| place_of(world, it)).as_ref() == Some(zone));
     world.say(|| format!("FAULT {zone} is lost with the members {inside:?}"));
     for &m in &inside {
         for &other in &outside {

@@ -54,6 +54,7 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         suspects: None,
         released: false,
         terminating: false,
+        terminates_soon: false,
         streams_from: None,
         flushed: None,
         rewind_source: false,

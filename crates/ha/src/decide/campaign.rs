@@ -17,7 +17,6 @@ use crate::announcement::Condition;
 use crate::decision::Reason;
 use crate::record::LeaderId;
 use crate::rules::Rule;
-use crate::settings::WhenShort;
 use crate::types::{MemberId, MemberName, Position};
 use crate::view::Standby;
 use crate::wait_reasons::Awaited;
@@ -27,7 +26,7 @@ use super::context::DecisionContext;
 use super::faulty_volume::own_fault;
 use super::new_term::{new_electorate, next_term};
 use super::votes::{Vote, collect_votes, is_voter};
-use super::{forced_promotion, shortened_log, suspicion, switchover};
+use super::{forced_promotion, lone_commits, shortened_log, suspicion, switchover};
 
 /// How long a candidate delays its swap for each better candidate, so that the best one wins.
 const RANK_DELAY: Duration = Duration::from_millis(300);
@@ -137,7 +136,7 @@ fn votes_elect(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, posi
 fn needs_unproven(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, position: Position) -> bool {
     let mut proven = votes.clone();
     proven.retain(|_, vote| !vote.unproven);
-    shortened_log::needs_proofs(ctx) && !ctx.record().has_lease() && !votes_elect(ctx, &proven, position)
+    !ctx.record().has_lease() && !votes_elect(ctx, &proven, position)
 }
 
 fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, forced: bool) {
@@ -153,7 +152,7 @@ fn count_votes(ctx: &mut DecisionContext<'_>, standby: &Standby, end: Position, 
     let votes = collect_votes(ctx);
     let is_elected = (votes_elect(ctx, &votes, end) || shortened_log::has_outwaited_bar(ctx, end))
         && !site::lacks_fork(ctx, end);
-    let is_unproven = is_elected && needs_unproven(ctx, &votes, end);
+    let is_unproven = is_elected && shortened_log::needs_proofs(ctx) && needs_unproven(ctx, &votes, end);
     if !is_elected {
         ctx.because(Reason::ElectorateNotSatisfied { epoch: epoch.next(), reports: votes.len() });
     }
@@ -258,12 +257,14 @@ fn swap_to_win(
     end: Position,
 ) {
     let mut next = next_term(ctx, standby, votes, end);
-    let everybody = ctx.view.settings.when_short == WhenShort::Block;
-    let electorate = new_electorate(ctx, &next, votes, end, everybody);
+    let electorate = new_electorate(ctx, &next, votes, end, lone_commits::acks_in_settings(ctx));
     if !ctx.holds(Rule::KeepElectorates) {
         next.electorates.clear();
     }
     next.widen(electorate);
     ctx.because(Reason::Electing { epoch: next.epoch, position: end });
+    if needs_unproven(ctx, votes, end) {
+        ctx.because(Reason::NeedsUnprovenSeal);
+    }
     ctx.swap(next, Purpose::Win);
 }

@@ -98,6 +98,7 @@ impl<'a> DecisionContext<'a> {
             self.wait_for(Awaited::AnsweredSwap);
             return false;
         }
+        record.may_commit_alone = super::lone_commits::is_permitted(self, &record);
         if record.without_renewal() != self.record().without_renewal() {
             record.generation = self.record().generation + 1;
         }

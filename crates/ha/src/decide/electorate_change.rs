@@ -18,7 +18,7 @@ use crate::electorate::Electorate;
 use crate::memory::StreamHealth;
 use crate::record::Record;
 use crate::rules::Rule;
-use crate::settings::{DurabilityMode, WhenShort};
+use crate::settings::DurabilityMode;
 use crate::types::{Lsn, MemberId};
 use crate::view::{Gate, Primary, Walsender};
 use crate::volume::RepairTurn;
@@ -26,8 +26,7 @@ use crate::wait_reasons::Awaited;
 
 use super::asynchronous;
 use super::context::{DecisionContext, names_for};
-use super::faulty_volume;
-use super::zones::acks_across_zones;
+use super::{faulty_volume, lone_commits, placement};
 
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
 /// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
@@ -136,12 +135,14 @@ pub(super) fn change_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary
         }
     }
     let wanted = wanted_electorate(ctx, primary, newest);
-    if wanted != *newest {
+    if wanted != *newest || lone_commits::is_permitted(ctx, record) != record.may_commit_alone {
         // The standbys may only seem slow. Without them, nobody could replace a leader whose volume hangs.
         if faulty_volume::is_late(ctx) && !wanted.members.is_superset(&newest.members) {
             return;
         }
-        if primary.names != names_for(newest) && ctx.holds(Rule::OneChangeAtATime) {
+        if primary.names != lone_commits::wanted_names(ctx, primary, newest)
+            && ctx.holds(Rule::OneChangeAtATime)
+        {
             // Start no new change until the names of the previous one are in effect. Without this, a change
             // from electorate A to B could be undone while PostgreSQL is still about to load B's names. The
             // leader would see A's names, conclude that A suffices, and remove B from the record. Then B's
@@ -200,6 +201,9 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
             members.insert(member.clone());
         }
     }
+    let required = lone_commits::required_acks(ctx);
+    // Commits wait anyway, so a standby need not first show that its stream lasts.
+    let is_urgent = members.len() < required;
     for said in ctx.fresh_peers() {
         let member = &said.member;
         let streams = primary.walsenders.get(&member.incarnation);
@@ -221,7 +225,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         }
         let needed = streams.and_then(|sender| streaming_time_to_join(sender, primary.flushed));
         if let Some((since, needed)) = since.zip(needed) {
-            if now.since(since) >= needed {
+            if is_urgent || now.since(since) >= needed {
                 members.insert(member.clone());
             } else {
                 wake.push(since.after(needed));
@@ -231,12 +235,11 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
     for at in wake {
         ctx.wake_at(at);
     }
-    let floor = (settings.acks as usize).min(ctx.electable_peers().count());
-    if settings.when_short == WhenShort::Block && members.len() < floor {
-        // Under `whenShort: block`, commits must wait for `acks` standbys, so keep the missing members.
-        members.extend(newest.members.iter().cloned());
-        let acks = if settings.across_zones { settings.acks } else { settings.acks.max(newest.acks) };
-        return Electorate::new(me, members, acks);
+    if members.len() < required {
+        // Under `whenShort: block`, commits must wait for `acks` standbys, so keep the missing members. Those of
+        // older electorates return, because only a member that is needed may be repaired before the epoch is committed.
+        members.extend(newest.members.iter().cloned().chain(electable_voters(ctx)));
+        return Electorate::new(me, members, settings.acks);
     }
     let acks = wanted_acks(ctx, primary, &members, newest.acks);
     Electorate::new(me, members, acks)
@@ -263,19 +266,23 @@ fn is_going(said: &Announcement) -> bool {
     said.terminating || said.volume.is_disabled() || said.volume.repair == Some(RepairTurn::Taken)
 }
 
-/// Only streaming standbys raise the number for the sake of zones, or a winner under `whenShort: block` would
-/// wait for the dead leader. A raised number stays until a standby leaves the electorate, so that a short
-/// break of a stream lets no commit stay within one zone.
+/// The other members that the record's electorates name, as far as they may still lead.
+pub(super) fn electable_voters<'a>(ctx: &'a DecisionContext<'_>) -> impl Iterator<Item = MemberId> + 'a {
+    ctx.record().voters().filter(|it| it.name != ctx.me().name && ctx.may_lead(&it.name)).cloned()
+}
+
+/// Only streaming standbys raise the number for the sake of nodes and zones, or a winner would wait for the dead
+/// leader. A raised number stays until a standby leaves the electorate, so that a short break of a stream lets no
+/// commit stay in one place. It also stays while a restarted agent has not heard where its standbys are.
 fn wanted_acks(
     ctx: &DecisionContext<'_>,
     primary: &Primary,
     members: &BTreeSet<MemberId>,
     current: u32,
 ) -> u32 {
-    let least = ctx.view.settings.acks;
-    let Some(for_all) = acks_across_zones(ctx, members) else { return least };
     let streams =
         |member: &&MemberId| primary.walsenders.get(&member.incarnation).is_some_and(|it| it.streaming);
-    let for_streaming = acks_across_zones(ctx, members.iter().filter(streams)).unwrap_or(least);
-    for_all.min(current.max(for_streaming)).max(least)
+    let raised = current.max(placement::acks_for(ctx, members.iter().filter(streams)));
+    let has_heard_all = members.iter().all(|member| ctx.view.peers.contains_key(&member.name));
+    if has_heard_all { raised.min(placement::acks_for(ctx, members)) } else { raised }
 }

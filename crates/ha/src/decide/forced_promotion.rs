@@ -122,6 +122,7 @@ pub(super) fn swap_to_win(
     end: Position,
 ) {
     rely_on_own_copy(ctx, &mut next, votes, end);
+    next.may_commit_alone = true;
     let known_bytes = known_lost_bytes(ctx, votes, end.lsn);
     next.data_loss = Some(DataLoss {
         epoch: next.epoch,
@@ -140,7 +141,7 @@ pub(super) fn rely_on_own_copy(
     votes: &BTreeMap<MemberId, Vote>,
     end: Position,
 ) {
-    let electorate = new_electorate(ctx, next, votes, end, false);
+    let electorate = new_electorate(ctx, next, votes, end, 0);
     next.electorates.clear();
     if ctx.holds(Rule::ForceCounts) {
         next.widen(Electorate::new(ctx.me().clone(), BTreeSet::new(), 0));

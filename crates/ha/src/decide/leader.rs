@@ -15,14 +15,16 @@ use crate::action::{Purpose, RouteAction, ServerAction};
 use crate::decision::Reason;
 use crate::record::Record;
 use crate::rules::Rule;
-use crate::settings::{DurabilityMode, WhenShort};
+use crate::settings::WhenShort;
 use crate::types::MemberId;
 use crate::view::{Gate, Primary, Route};
 use crate::wait_reasons::Awaited;
 
 use super::context::{DecisionContext, names_for};
 use super::standby::leader_opens_first_until;
-use super::{asynchronous, decoding, electorate_change, fencing, forced_promotion, switchover, upgrade};
+use super::{
+    asynchronous, decoding, electorate_change, fencing, forced_promotion, lone_commits, switchover, upgrade,
+};
 
 /// With this many electorates or more, the leader reports [`Reason::ManyElectorates`] (§2).
 const MANY_ELECTORATES: usize = 8;
@@ -37,6 +39,10 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
         return;
     }
     ctx.because(Reason::Leading { epoch: ctx.epoch() });
+    let is_alone = ctx.record().current_electorate().is_some_and(|newest| newest.members.is_empty());
+    if is_alone && ctx.record().may_commit_alone && ctx.electable_peers().next().is_some() {
+        ctx.because(Reason::CommitsAlone);
+    }
     let count = ctx.record().electorates.len();
     if count >= MANY_ELECTORATES {
         ctx.because(Reason::ManyElectorates { count });
@@ -95,7 +101,7 @@ fn set_names(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         return;
     }
     let Some(newest) = ctx.record().current_electorate() else { return };
-    let names = names_for(newest);
+    let names = lone_commits::wanted_names(ctx, primary, newest);
     if primary.names != names {
         ctx.order(ServerAction::SetNames { names });
     }
@@ -151,7 +157,7 @@ fn open_gate_and_route(ctx: &mut DecisionContext<'_>, primary: &Primary) {
             ctx.wait_for(Awaited::FenceXid);
             return;
         }
-        if lacks_acknowledgers(ctx) {
+        if lone_commits::lacks_acknowledgers(ctx, newest) {
             ctx.wait_for(Awaited::Acknowledgers);
             return;
         }
@@ -188,15 +194,6 @@ pub(super) fn retract_for_consumers(ctx: &mut DecisionContext<'_>) {
     if ctx.view.logical.is_some() && matches!(ctx.view.route, Route::Here { .. }) {
         ctx.order(RouteAction::Retract);
     }
-}
-
-/// Whether `whenShort: block` forbids serving, because the electorate requires fewer acknowledgements than
-/// the user asked for. The user's number is capped at the number of electable peers.
-fn lacks_acknowledgers(ctx: &DecisionContext<'_>) -> bool {
-    let settings = &ctx.view.settings;
-    let floor = (settings.acks as usize).min(ctx.electable_peers().count());
-    let acks = ctx.record().current_electorate().map_or(0, |newest| newest.acks as usize);
-    settings.when_short == WhenShort::Block && settings.mode == DurabilityMode::Quorum && acks < floor
 }
 
 /// Raises the epoch to the highest seal of any member, because a member cannot follow an epoch below its

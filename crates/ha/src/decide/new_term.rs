@@ -12,8 +12,9 @@ use crate::view::Standby;
 use super::asynchronous;
 use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
+use super::electorate_change::electable_voters;
+use super::placement;
 use super::votes::{Vote, is_voter};
-use super::zones::acks_across_zones;
 
 /// The record of a new term that this member leads. The new timeline forks at `end`, the end of this member's
 /// log. The returned record still has the old electorates.
@@ -66,40 +67,26 @@ fn new_timeline(ctx: &DecisionContext<'_>, votes: &BTreeMap<MemberId, Vote>, sta
 }
 
 /// The standbys that must flush the new leader's commits (§4 step 5). Usually these are the live peers, so
-/// that clients do not wait for dead ones. With `everybody` (for `whenShort: block`), the old electorate's
-/// members and leader are kept as long as they are electable, and `acks` does not decrease.
-/// With `acrossZones` it may, because the old number was meant for the old leader's zone.
+/// that clients do not wait for dead ones. If those are fewer than `required`, the old electorates' members stay.
+/// The number of acknowledgements is never inherited, because it was meant for the old leader's node and zone.
 pub(super) fn new_electorate(
     ctx: &DecisionContext<'_>,
     next: &Record,
     votes: &BTreeMap<MemberId, Vote>,
     end: Position,
-    everybody: bool,
+    required: usize,
 ) -> Electorate {
     let settings = &ctx.view.settings;
     let me = ctx.me().clone();
     if settings.mode == DurabilityMode::Async {
         return Electorate::new(me, BTreeSet::new(), 0);
     }
-    let live = live_standbys(ctx, next, votes, end);
-    let raised = |acks: Option<u32>| acks.map_or(settings.acks, |acks| acks.max(settings.acks));
-    if everybody {
-        let (mut members, mut old_acks) = (BTreeSet::new(), 0);
-        if let Some(current) = ctx.record().current_electorate() {
-            members.extend(current.members.iter().cloned());
-            members.insert(current.leader.clone());
-            old_acks = current.acks;
-        }
-        members.retain(|member| ctx.may_lead(&member.name));
-        let acks = if settings.across_zones {
-            acks_across_zones(ctx, members.intersection(&live))
-        } else {
-            Some(old_acks)
-        };
-        return Electorate::new(me, members, raised(acks));
+    let mut members = live_standbys(ctx, next, votes, end);
+    let acks = placement::acks_for(ctx, &members);
+    if members.len() < required {
+        members.extend(electable_voters(ctx));
     }
-    let acks = raised(acks_across_zones(ctx, &live));
-    Electorate::new(me, live, acks)
+    Electorate::new(me, members, acks)
 }
 
 /// The peers that can flush the new leader's commits at once.

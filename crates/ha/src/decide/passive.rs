@@ -22,8 +22,7 @@ pub(super) fn decide_as_passive(ctx: &mut DecisionContext<'_>) {
     if view.terminating && standby::stop_for_termination(ctx) {
         return;
     }
-    let is_named =
-        record.electorates.iter().any(|it| it.leader == *ctx.me() || it.members.contains(ctx.me()));
+    let is_named = record.voters().any(|voter| voter == ctx.me());
     if is_named && serving_leader(ctx).is_none() {
         ctx.wait_for(Awaited::HumanForRole);
     }

@@ -1,16 +1,17 @@
 //! Keeps a volume that has lost WAL between two lives from losing commits that other members hold (§12).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::announcement::Condition;
+use crate::decision::Reason;
 use crate::memory::Memory;
 use crate::promise::Bootstrap;
 use crate::rules::Rule;
 use crate::settings::WhenShort;
 use crate::types::{MemberId, Position};
 use crate::view::{Postgres, Stopped, View};
-use crate::wait_reasons::Awaited;
+use crate::volume::Fault;
 
 use super::context::DecisionContext;
 use super::divergence::fork_from;
@@ -25,10 +26,13 @@ pub(super) fn may_resume(ctx: &DecisionContext<'_>, stopped: &Stopped) -> bool {
     // Every later start raises the epoch, so an older state of the volume has no such seal.
     let is_sealed_stop = stopped.end.is_some() && promise.sealed_below > record.epoch;
     let has_never_served = promise.bootstrap == Bootstrap::Unrecorded && !record.shows_a_primary();
+    // A standby that is being removed may still have commits that this volume has lost.
+    let heeds_voters = ctx.view.settings.when_short == WhenShort::Block
+        && record.voters().any(|voter| voter.name != ctx.me().name);
     ctx.names_this_life()
         || is_sealed_stop
         || has_never_served
-        || ctx.electable_peers().next().is_none()
+        || (ctx.electable_peers().next().is_none() && !heeds_voters)
         || record.is_in_epoch_of_upgrade()
         || !(ctx.view.settings.compares_logs && ctx.holds(Rule::LaterLifeIsStandby))
 }
@@ -66,40 +70,44 @@ pub(super) fn needs_proofs(ctx: &DecisionContext<'_>) -> bool {
 }
 
 /// Whether a candidate that needs an unproven seal still waits for a voter whose log may end after `end`.
+///
+/// To a member, a volume that has gone back looks like any restart, so only the other voters can reveal the loss.
+/// Under `whenShort: block`, the wait therefore ends only when they have reported, or when a human forces a promotion.
 pub(super) fn awaits_voters(
     ctx: &mut DecisionContext<'_>,
     votes: &BTreeMap<MemberId, Vote>,
     end: Position,
 ) -> bool {
     let record = ctx.record();
-    let recorded = || record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
     let is_reading = |voter: &MemberId| ctx.fresh_peers().any(|said| said.member == *voter && said.sealing);
-    if recorded().any(|voter| !votes.contains_key(voter) && is_reading(voter)) {
+    if record.voters().any(|voter| !votes.contains_key(voter) && is_reading(voter)) {
         // The longest log takes longest to read. The driver ends a search that makes no progress.
         ctx.memory.could_win_since = None;
     }
     let since = *ctx.memory.could_win_since.get_or_insert(ctx.now);
-    let patience = recorded()
+    let is_limited =
+        ctx.view.settings.when_short == WhenShort::Continue || !ctx.holds(Rule::AwaitVotersWithoutLimit);
+    let (voters, patience): (BTreeSet<_>, Vec<_>) = record
+        .voters()
         .filter(|voter| votes.get(voter).is_none_or(|vote| vote.position > end))
-        .filter_map(|voter| patience_for(ctx, voter))
-        .max();
-    let Some(patience) = patience.filter(|_| ctx.holds(Rule::AwaitAllVoters)) else { return false };
-    let could_serve_nobody = ctx.view.settings.when_short == WhenShort::Block
-        && ctx.electable_peers().next().is_some()
-        && !ctx.fresh_peers().any(|said| ctx.may_lead(&said.member.name));
-    if could_serve_nobody {
-        // The first peer to return gets the whole time to start its server.
-        ctx.memory.could_win_since = None;
-    } else if ctx.now.since(since) >= patience {
+        .filter_map(|voter| Some((voter.name.clone(), patience_for(ctx, voter, is_limited)?)))
+        .unzip();
+    let Some(patience) = patience.into_iter().max().filter(|_| ctx.holds(Rule::AwaitAllVoters)) else {
         return false;
+    };
+    if is_limited {
+        if ctx.now.since(since) >= patience {
+            return false;
+        }
+        ctx.wake_at(since.after(patience));
     }
-    ctx.wake_at(since.after(patience));
-    ctx.wait_for(Awaited::AllVoters);
+    ctx.because(Reason::AwaitsVoters { voters: voters.into_iter().collect(), is_limited });
     true
 }
 
-/// `None` for a voter that could not take over, whatever its log holds.
-fn patience_for(ctx: &DecisionContext<'_>, voter: &MemberId) -> Option<Duration> {
+/// How long a limited wait lasts. `None` for a voter whose copy is of no use. A limited wait also skips one that
+/// could not take over in that time.
+fn patience_for(ctx: &DecisionContext<'_>, voter: &MemberId, is_limited: bool) -> Option<Duration> {
     if voter.name == ctx.me().name {
         return None;
     }
@@ -109,9 +117,15 @@ fn patience_for(ctx: &DecisionContext<'_>, voter: &MemberId) -> Option<Duration>
     let is_usable = said.member == *voter
         && said.is_of(ctx.record())
         && said.condition != Condition::Empty
-        && !(said.passive || said.volume.unusable || said.volume.is_disabled());
+        && !said.volume.unusable
+        && said.volume.fault != Some(Fault::WalDamaged);
+    let is_held_up = said.passive || said.volume.is_disabled();
     let runs = matches!(said.condition, Condition::Starting | Condition::Standby);
-    is_usable.then_some(if runs { WAIT_FOR_RUNNING_VOTERS } else { WAIT_FOR_VOTERS })
+    (is_usable && !(is_limited && is_held_up)).then_some(if runs {
+        WAIT_FOR_RUNNING_VOTERS
+    } else {
+        WAIT_FOR_VOTERS
+    })
 }
 
 /// Asynchronous mode: whether a leader that `maxLag` bars has given the others enough time to take over.

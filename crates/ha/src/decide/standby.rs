@@ -73,7 +73,7 @@ pub(super) fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
     let since = ctx.memory.terminating_since.unwrap_or(ctx.now);
     match &ctx.view.postgres {
         Postgres::Standby(_) | Postgres::Starting => {
-            if is_needed(ctx) && ctx.now.since(since) < LEAVE_TIMEOUT {
+            if is_needed(ctx) && (ctx.now.since(since) < LEAVE_TIMEOUT || leader_is_ending(ctx)) {
                 ctx.wake_at(since.after(LEAVE_TIMEOUT));
                 return false;
             }
@@ -87,6 +87,16 @@ pub(super) fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
         }
         _ => false,
     }
+}
+
+/// Whether the leader's pod terminates, and its PostgreSQL has not stopped yet. Its clean stop waits for the commits
+/// under way, and these wait for the standbys. The supervisor ends this wait before the grace period is over.
+fn leader_is_ending(ctx: &DecisionContext<'_>) -> bool {
+    ctx.leader_peer().filter(|peer| ctx.is_fresh(peer)).is_some_and(|peer| {
+        let said = &peer.announcement;
+        (said.terminating || said.terminates_soon)
+            && !matches!(said.condition, Condition::Stopped | Condition::Empty | Condition::Standby)
+    })
 }
 
 /// Fills an empty volume from the leader. Once the cluster has had data, initdb never runs again (K15).

@@ -9,7 +9,9 @@ mod fixtures;
 mod large;
 mod lease;
 mod logical;
+mod lone_commits;
 mod passive;
+mod placement;
 mod repair;
 mod requests;
 mod shadow;
@@ -17,7 +19,6 @@ mod switchover;
 mod unfinished_rewind;
 mod unresponsive_server;
 mod upgrade;
-mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

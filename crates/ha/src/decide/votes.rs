@@ -25,12 +25,7 @@ pub(super) struct Vote {
 
 /// Whether any electorate names `member`. In asynchronous mode (`has_lease`) every member is a voter.
 pub(super) fn is_voter(ctx: &DecisionContext<'_>, member: &MemberId) -> bool {
-    ctx.record().has_lease()
-        || ctx
-            .record()
-            .electorates
-            .iter()
-            .any(|electorate| electorate.members.contains(member) || electorate.leader == *member)
+    ctx.record().has_lease() || ctx.record().voters().any(|voter| voter == member)
 }
 
 /// The newest vote of every member that is sealed above the record's epoch, this member included.

@@ -57,6 +57,7 @@ impl World {
         self.oracle.relied_on.truncate(kept);
         self.oracle.notes.keep(&self.oracle.relied_on);
         self.oracle.forced = Some(new.epoch);
+        self.oracle.may_commit_alone = true;
         self.oracle.forced_terms += 1;
         self.oracle.given_up += lost as u64;
     }

@@ -1,8 +1,9 @@
 //! The cases that the protocol does not cover, as `docs/reference/failover.md` lists them (§12).
 //!
 //! No fault is withheld for their sake. A world that has reached a limit is excused from then on, and is counted.
+//! Some limits exist only under `whenShort: continue`.
 
-use ha::{Action, Decision, Promise, Purpose, Record, RecordView, View};
+use ha::{Action, Decision, Promise, Purpose, Record, RecordView, View, WhenShort};
 
 use crate::dice::SECOND;
 use crate::major_upgrade::major_of;
@@ -14,15 +15,15 @@ const SHORTEST_WAIT: u64 = 27 * SECOND;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limit {
-    /// No voter that may lead has the commits on an intact volume.
+    /// No voter has the commits on an intact volume.
     NoIntactVoter,
-    /// The voters that have the commits did not take over before the wait for them ended.
+    /// Under `continue`, the voters that have the commits are passive, or did not take over in time.
     VoterTooLate,
     /// A seal was rolled back while its election, or the primary that it deposes, still ran.
     SealRolledBack,
-    /// The only electable member resumes on a shortened log.
+    /// Under `continue`, the only electable member resumes on a shortened log.
     OnlyElectable,
-    /// After a restore of etcd, a member acts that neither knows nor hears of a newer record.
+    /// Under `continue`, after a restore of etcd, a member acts that neither knows nor hears of a newer record.
     StaleMember,
 }
 
@@ -83,18 +84,22 @@ impl World {
         let Some(winner) = self.members.get(m) else { return };
         let is_alone = winner.settings.electable.iter().all(|name| *name == winner.name);
         let looks_unused = winner.promise.bootstrap == ha::Bootstrap::Unrecorded && !old.shows_a_primary();
-        if purpose == Purpose::LeadOn && is_alone && self.has_lost_wal_of(m, old) {
+        let has_lost_wal = purpose == Purpose::LeadOn && is_alone && self.has_lost_wal_of(m, old);
+        let may_lack_commits = match purpose {
+            Purpose::LeadOn => has_lost_wal || looks_unused || !self.is_shortened(winner),
+            Purpose::Win => true,
+            _ => false,
+        };
+        let only_passive_have_them = self.intact_voters(old).all(|member| member.role().is_passive());
+        let is_late = purpose == Purpose::Win && self.now - shortened_at >= SHORTEST_WAIT;
+        let is_chosen = self.oracle.prefers_availability;
+        if has_lost_wal && is_chosen {
             self.reach(Limit::OnlyElectable);
-        } else if purpose == Purpose::LeadOn && (looks_unused || !self.is_shortened(winner)) {
-            if !(self.holds_all(winner) || self.has_intact_candidate(old)) {
-                self.reach(Limit::NoIntactVoter);
-            }
-        } else if purpose == Purpose::Win && !self.holds_all(winner) {
-            if !self.has_intact_candidate(old) {
-                self.reach(Limit::NoIntactVoter);
-            } else if self.now - shortened_at >= SHORTEST_WAIT {
-                self.reach(Limit::VoterTooLate);
-            }
+        } else if !may_lack_commits || self.holds_all(winner) {
+        } else if self.intact_voters(old).next().is_none() {
+            self.reach(Limit::NoIntactVoter);
+        } else if is_chosen && (is_late || only_passive_have_them) {
+            self.reach(Limit::VoterTooLate);
         }
     }
 
@@ -111,15 +116,10 @@ impl World {
         member.data.as_ref().is_some_and(|data| last(data) == relied_on.last().copied())
     }
 
-    /// A voter that runs as a passive member cannot take over, so no election waits for it (decision 53).
-    fn has_intact_candidate(&self, record: &Record) -> bool {
-        self.intact_voters(record).any(|member| !member.role().is_passive())
-    }
-
     fn intact_voters(&self, record: &Record) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(move |member| {
             let (id, promise) = (member.id(), &member.promise);
-            record.electorates.iter().any(|it| it.leader == id || it.members.contains(&id))
+            record.voters().any(|voter| *voter == id)
                 && !(member.zombie || promise.rewinding || promise.catching_up.is_some())
                 && member.data.as_ref().is_some_and(|data| data.readable_end.is_none())
                 && promise.bootstrap == ha::Bootstrap::Member
@@ -128,7 +128,15 @@ impl World {
         })
     }
 
-    pub(crate) fn note_limits_of_decision(&mut self, view: &View, decision: &Decision) {
+    pub(crate) fn note_limits_of_decision(&mut self, m: usize, view: &View, decision: &Decision) {
+        // The user's choice, which a mutation may have changed in the view.
+        let is_chosen = self.members.get(m).is_some_and(|it| {
+            it.settings.when_short == WhenShort::Continue || it.settings.mode == ha::DurabilityMode::Async
+        });
+        let begins_term = |action: &Action| matches!(action, Action::Swap(swap) if matches!(swap.purpose, Purpose::Win | Purpose::LeadOn));
+        if decision.actions.iter().any(begins_term) {
+            self.oracle.prefers_availability = is_chosen;
+        }
         let RecordView::Known { record, .. } = &view.record else { return };
         if self.disks.is_none() || self.api.newest.as_ref().is_none_or(|newest| !record.is_older_than(newest))
         {
@@ -146,7 +154,7 @@ impl World {
             || decision.actions.iter().any(|action| matches!(action, Action::Swap(_)));
         let is_warned = knows_newer(&view.promise)
             || self.members.iter().filter(is_heard).any(|it| knows_newer(&it.promise));
-        if acts && !is_warned {
+        if acts && !is_warned && is_chosen {
             self.reach(Limit::StaleMember);
         }
     }

@@ -99,6 +99,7 @@ impl World {
                 self.oracle.led.insert(leader.boot, new.epoch);
             }
         }
+        self.note_standby_of(new);
         self.judge_requested_switchover(&old, new);
         self.judge_joint_change(m, swap.purpose, &old, new);
         let m = self.holder(m, new);

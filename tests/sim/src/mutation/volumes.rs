@@ -39,6 +39,9 @@ pub(super) const MUTATIONS: &[Mutation] = &[
     on_volumes("no-wait-for-voters", "unproven seals elect at once (§12)", |r, _| {
         r.switch_off(Rule::AwaitAllVoters);
     }),
+    on_volumes("limited-wait-for-voters", "under `block`, unproven seals elect after 30 s (§12)", |r, _| {
+        r.switch_off(Rule::AwaitVotersWithoutLimit);
+    }),
     on_volumes("asynchronous-wait", "a restarted asynchronous leader waits for its peers (§12)", |r, _| {
         r.switch_off(Rule::AsyncAwaitsNobody);
     })

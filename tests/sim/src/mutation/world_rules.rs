@@ -17,6 +17,10 @@ pub struct WorldRules {
     pub names_surely_in_force: bool,
     /// A standby flushes before it acknowledges.
     pub flush_before_reply: bool,
+    /// A cancel does not end a commit's wait for standbys (S11).
+    pub commit_guard: bool,
+    /// Members get `whenShort: block` unless the user has chosen `continue` (S11).
+    pub block_by_default: bool,
     /// A new volume has a new incarnation (I3).
     pub new_incarnation: bool,
     /// The agent finds the end of a standby's WAL by reading the WAL. It cannot rely on the replay position,
@@ -113,6 +117,8 @@ impl Default for WorldRules {
             names_before_promotion: true,
             names_surely_in_force: true,
             flush_before_reply: true,
+            commit_guard: true,
+            block_by_default: true,
             new_incarnation: true,
             measure_end: true,
             plant_timelines: true,

@@ -82,17 +82,18 @@ impl World {
         self.acknowledge_commits(m);
     }
 
-    /// A client cancels its wait for the standbys and gets a warning. The commit is neither acknowledged nor
-    /// undone (P2).
+    /// A client cancels its wait for the standbys. The commit guard ignores that. Without it, PostgreSQL reports a
+    /// success with a warning, which drivers take for an acknowledgement (P2).
     pub(crate) fn cancel(&mut self, m: usize, pg: u64, at: usize) {
-        let Some(member) = self.member_with_pg(m, pg) else {
-            return;
-        };
-        if let Some(primary) = member.primary_mut()
-            && primary.waiting.remove(&at)
-        {
+        if !self.world_rules.commit_guard && self.end_wait(m, pg, at) {
             self.say(|| format!("a client cancels its wait for {at} on pg-{m}"));
+            self.judge_lone_commit(m, at);
         }
+    }
+
+    /// Ends a commit's wait for the standbys without undoing the commit. Returns whether it was waiting.
+    pub(crate) fn end_wait(&mut self, m: usize, pg: u64, at: usize) -> bool {
+        self.member_with_pg(m, pg).and_then(Member::primary_mut).is_some_and(|it| it.waiting.remove(&at))
     }
 
     /// A client reads from every primary whose gate is open, even if that primary no longer leads (S8).

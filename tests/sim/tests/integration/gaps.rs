@@ -63,6 +63,11 @@ fn until(world: &mut World, seed: u64, what: &str, done: impl Fn(&World) -> bool
 /// acknowledgements around that last fault, in nanoseconds.
 fn gap(seed: u64, fault: LeaderFault, restarts: u64) -> u64 {
     let mut world = World::quiet(3, seed, Rules::default(), WorldRules::default());
+    // Both choices must give the same pauses.
+    if seed.is_multiple_of(2) {
+        world.settings.when_short = ha::WhenShort::Block;
+        world.publish_settings();
+    }
     let mut longest = 0;
     for round in 0..=restarts {
         until(&mut world, seed, "a settled record", settled);

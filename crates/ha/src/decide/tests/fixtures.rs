@@ -109,6 +109,7 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         suspects: None,
         released: false,
         terminating: false,
+        terminates_soon: false,
         streams_from: None,
         flushed: None,
         rewind_source: false,

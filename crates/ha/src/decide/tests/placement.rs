@@ -1,4 +1,4 @@
-//! Tests of `acrossZones`. A layout has one letter for each member's zone, or `?` if it is unknown.
+//! Tests of shared nodes and of `acrossZones`. A layout has one letter for each member's place, or `?` if it is unknown.
 
 use super::*;
 use crate::settings::WhenShort;
@@ -69,4 +69,31 @@ fn a_winner_counts_only_live_standbys() {
             assert_eq!(new_acks(&decide_late(&view)), Some(acks), "{layout} {when_short:?}");
         }
     }
+}
+
+#[test]
+fn a_commit_waits_for_a_standby_on_another_node_whenever_one_streams() {
+    for (layout, streaming, acks) in [
+        ("abc", &[1, 2][..], 1),
+        ("aab", &[1, 2], 2),
+        ("aab", &[1], 1),
+        ("aaa", &[1, 2], 1),
+        ("aaab", &[1, 2, 3], 3),
+    ] {
+        let mut view = leader(layout, 1, streaming);
+        view.settings.across_zones = false;
+        view.node = "a".into();
+        for (node, n) in layout.chars().zip(0..).skip(1) {
+            hear(&mut view, Announcement { node: Some(node.into()), ..sent_by(n) });
+        }
+        assert_eq!(new_acks(&first_decision(&view)).unwrap_or(1), acks, "{layout} {streaming:?}");
+    }
+}
+
+#[test]
+fn a_restarted_agent_keeps_the_number_until_it_has_heard_its_standbys() {
+    let mut view = leader("abc", 2, &[1, 2]);
+    assert_eq!(new_acks(&first_decision(&view)), None);
+    (1..3).for_each(|n| hear(&mut view, sent_by(n)));
+    assert_eq!(new_acks(&first_decision(&view)), Some(1));
 }

@@ -1,0 +1,55 @@
+//! A cluster may wait for a human, but the human's way out must work: a forced promotion (L5).
+
+use ha::Reason;
+
+use crate::dice::SECOND;
+use crate::member::Member;
+use crate::run::run_until;
+use crate::world::World;
+
+/// A forced member waits twice for a safe election, and the others may need a clone before commits have a standby.
+const PATIENCE: u64 = 60 * SECOND;
+
+/// Whether the protocol has a reason not to recover by itself.
+pub(crate) fn is_awaited(world: &World) -> bool {
+    awaits_voters(world) || leader_has_last_copy(world) || world.lost_leader || world.lost_too_much()
+}
+
+fn awaits_voters(world: &World) -> bool {
+    let mut reasons = world.members.iter().filter_map(Member::agent).flat_map(|it| &it.decision.because);
+    reasons.any(|reason| matches!(reason, Reason::AwaitsVoters { is_limited: false, .. }))
+        && world.api.record.voters().any(|voter| {
+            // Every other voter is back by now, so a wait for it would be a fault.
+            (0..world.member_count())
+                .any(|m| !world.is_active(m) && world.members.get(m).is_some_and(|it| it.name == voter.name))
+        })
+}
+
+/// Whether every copy except the recorded leader's has an unfinished rewind.
+fn leader_has_last_copy(world: &World) -> bool {
+    let leader = world.leader();
+    let mut others =
+        world.active_members().filter(|(m, member)| Some(*m) != leader && !member.zombie).peekable();
+    leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
+}
+
+/// Forces the member with the longest log, unless the cluster serves, and checks that it then does.
+pub(crate) fn force_promotion(world: &mut World) {
+    let serves = |world: &World| world.now.saturating_sub(world.oracle.acknowledged_at) < 5 * SECOND;
+    if serves(world) {
+        return;
+    }
+    let standbys = world.active_members().filter(|(_, it)| !it.zombie && it.standby().is_some());
+    let longest = standbys.max_by_key(|(_, it)| it.data.as_ref().map(|data| data.wal.position()));
+    if let Some((m, _)) = longest {
+        world.request_forced_promotion(m, world.api.record.epoch);
+    }
+    let end = world.now + PATIENCE;
+    while world.violation.is_none() && world.now < end && !serves(world) {
+        run_until(world, world.now + SECOND);
+    }
+    if world.violation.is_none() && !serves(world) {
+        world.note_limits_of_recovery();
+        world.report_violation("L5: a forced promotion does not recover the cluster".to_owned());
+    }
+}
