@@ -30,6 +30,13 @@ pub(crate) fn files_below(folder: &str) -> Vec<PathBuf> {
     samples(folder).into_iter().flat_map(files).collect()
 }
 
+/// The files on every released volume that has one. `path` says where today's code looks for it on a volume.
+pub(crate) fn on_volumes(path: impl Fn(&Path) -> PathBuf) -> Vec<PathBuf> {
+    let found: Vec<_> = samples("volumes").iter().map(|it| path(it)).filter(|it| it.is_file()).collect();
+    assert!(!found.is_empty(), "no volume has {}", path(Path::new("")).display());
+    found
+}
+
 fn entries(folder: &Path) -> Vec<PathBuf> {
     let listed = folder.read_dir().unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
     let mut found: Vec<_> = listed.map(|entry| entry.expect("a listed file").path()).collect();

@@ -17,6 +17,10 @@ mod rights;
 mod show;
 mod terminal;
 
+#[cfg(test)]
+#[path = "../../../tests/released/samples.rs"]
+mod samples;
+
 use std::process::ExitCode;
 
 use clap::Parser as _;

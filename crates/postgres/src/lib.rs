@@ -32,6 +32,10 @@ pub mod upgrade;
 pub mod verification;
 pub mod wal;
 
+#[cfg(test)]
+#[path = "../../../tests/released/samples.rs"]
+mod samples;
+
 pub use files::binaries::{Binaries, Major};
 pub use files::layout::Layout;
 pub use server::session::Session;

@@ -9,9 +9,10 @@ use postgres::{
     Layout,
     command::rewind,
     files::durable_file::DurableFile,
+    upgrade::UpgradeMarker,
     wal::diverged_wal::{self, KeptContents},
 };
-use samples::{assert_kept, samples, text};
+use samples::{assert_kept, on_volumes, samples, text};
 
 #[test]
 fn promises_are_read_and_rewritten() {
@@ -38,6 +39,13 @@ fn the_marker_of_an_unfinished_rewind_is_recognized() {
         }
     }
     assert!(found > 0);
+}
+
+#[test]
+fn the_marker_of_a_converted_directory_is_read() {
+    for sample in on_volumes(|volume| Layout::new(volume).upgrade_marker()) {
+        assert_kept::<UpgradeMarker>(&sample, &text(&sample));
+    }
 }
 
 #[tokio::test]

@@ -9,12 +9,13 @@ use serde_json::{Value, json};
 use crate::samples;
 
 /// The agent's revision in each folder of `tests/released`.
-const RELEASES: [(&str, AgentRevision); 5] = [
+const RELEASES: [(&str, AgentRevision); 6] = [
     ("v1", AgentRevision(0)),
     ("v2", AgentRevision(1)),
     ("v3", AgentRevision(2)),
     ("v4", AgentRevision(3)),
     ("v5", AgentRevision(4)),
+    ("v6", AgentRevision(5)),
 ];
 
 /// Fields that are newer than the first release, and that only the operator acts on.

@@ -8,7 +8,9 @@ pub(crate) mod samples;
 
 use std::path::{Path, PathBuf};
 
-use crate::common::{default_hash, default_template, defaults, nothing, observed_at, wanted_password};
+use crate::common::{
+    default_hash, default_template, defaults, nothing, observed_at, pod_names, wanted_password,
+};
 use api::{
     MemberSettings, Pinned, PostgresCluster, names,
     requests::{Promote, Request as _},
@@ -22,9 +24,10 @@ use k8s_openapi::api::{
 use operator::{
     build::{
         certificates::{self, rotation::Acknowledgements},
-        config_map,
+        config_map, disruption_budget,
+        network_policy::{self, OperatorPods},
         plan::actions::MemberInstructions,
-        secrets, services, stateful_set,
+        proxy, rbac, secrets, services, stateful_set,
     },
     config::Defaults,
     dereference::chosen_passwords::ClusterLogin,
@@ -109,6 +112,28 @@ fn services_stay_the_same() {
         assert_replaces(&folder.join("service-write.json"), &write, &["/spec"]);
         assert_replaces(&folder.join("service-read.json"), &read, &["/spec"]);
         assert_replaces(&folder.join("service-pods.json"), &services::headless(&cluster), &["/spec"]);
+    }
+}
+
+/// An object with another name would leave the released one behind. Selectors and `roleRef` cannot be changed.
+#[test]
+fn accounts_budgets_policies_and_proxies_are_taken_over() {
+    let mut complete = clusters().filter(|(folder, _)| folder.join("role.json").exists()).peekable();
+    assert!(complete.peek().is_some());
+    for (folder, cluster) in complete {
+        let file = |name: &str| folder.join(format!("{name}.json"));
+        assert_replaces(&file("serviceaccount"), &rbac::service_account(&cluster), &[]);
+        assert_replaces(&file("role"), &rbac::role(&cluster, &pod_names(3)), &[]);
+        assert_replaces(&file("rolebinding"), &rbac::role_binding(&cluster), &["/roleRef", "/subjects"]);
+        assert_replaces(&file("poddisruptionbudget"), &disruption_budget::build(&cluster), &["/spec"]);
+        let policy = network_policy::build(&cluster, &OperatorPods::default());
+        assert_replaces(&file("networkpolicy"), &policy, &["/spec/podSelector"]);
+        let proxy = proxy::build(&cluster, &nothing()).unwrap();
+        assert_replaces(&file("proxy-service-write"), &proxy.services[0].0, &["/spec"]);
+        assert_replaces(&file("proxy-service-read"), &proxy.services[1].0, &["/spec"]);
+        assert_replaces(&file("proxy-serviceaccount"), &proxy.service_account, &[]);
+        assert_replaces(&file("proxy-poddisruptionbudget"), &proxy.disruption_budget, &["/spec"]);
+        assert_replaces(&file("proxy-deployment"), &proxy.deployment, &["/spec/selector"]);
     }
 }
 

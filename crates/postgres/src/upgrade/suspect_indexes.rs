@@ -98,6 +98,15 @@ fn database_of(index: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::samples::{assert_kept, on_volumes, text};
+
+    #[test]
+    fn released_notes_of_the_former_version_are_read() {
+        for sample in on_volumes(|volume| FormerVersion::file(&Layout::new(volume).data()).path().to_owned())
+        {
+            assert_kept::<FormerVersion>(&sample, &text(&sample));
+        }
+    }
 
     #[test]
     fn too_many_indexes_are_named_by_their_databases() {

@@ -346,3 +346,16 @@ impl Journal {
         )
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{assert_kept, samples, text};
+
+    #[test]
+    fn released_journals_are_read() {
+        for sample in samples("journals").into_iter().map(|folder| folder.join(KEY)) {
+            assert_eq!(assert_kept::<State>(&sample, &text(&sample)).format, FORMAT);
+        }
+    }
+}

@@ -113,6 +113,14 @@ mod tests {
     use ha::Lsn;
 
     use super::*;
+    use crate::samples::{assert_kept, on_volumes, text};
+
+    #[test]
+    fn released_points_are_read() {
+        for sample in on_volumes(|volume| Layout::new(volume).release_point()) {
+            assert_kept::<Stored>(&sample, &text(&sample));
+        }
+    }
 
     #[test]
     fn the_first_format_is_read_and_a_newer_one_is_refused() {

@@ -53,3 +53,16 @@ pub(super) async fn reuse_files(layout: &Layout) -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{assert_kept, on_volumes, text};
+
+    #[test]
+    fn released_notes_of_a_replay_are_read() {
+        for sample in on_volumes(|volume| note_file(&Layout::new(volume)).path().to_owned()) {
+            assert_kept::<Replayed>(&sample, &text(&sample));
+        }
+    }
+}

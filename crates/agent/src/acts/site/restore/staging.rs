@@ -217,3 +217,16 @@ async fn remove_marker(layout: &Layout) -> anyhow::Result<()> {
     off_thread::remove(file).await?;
     Ok(())
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::samples::{assert_kept, on_volumes, text};
+
+    #[test]
+    fn released_markers_of_an_exchange_are_read() {
+        for sample in on_volumes(|volume| marker(&Layout::new(volume))) {
+            assert_kept::<StartNotice>(&sample, &text(&sample));
+        }
+    }
+}
