@@ -70,6 +70,15 @@ impl StartCommand {
         Ok(Self { program, args })
     }
 
+    /// The server's settings must have been written with [`crate::settings::Protocol::commit_guard`].
+    #[must_use]
+    pub fn with_commit_guard(mut self, layout: &Layout) -> Self {
+        let mut argument = OsString::from("--config-file=");
+        argument.push(crate::settings::commit_guard::main_file(layout));
+        self.args.push(argument);
+        self
+    }
+
     pub fn environment(&self) -> Vec<(OsString, OsString)> {
         environment::server_environment(std::env::vars_os(), &self.program)
     }

@@ -4,6 +4,7 @@
 //! `postgresql.auto.conf`, and users cannot set them. PostgreSQL reads that file last, so its values take
 //! precedence (§2). No value can inject an extra line into a file. More tests: `tests/servers/settings.rs`.
 
+pub(crate) mod commit_guard;
 pub mod conninfo;
 mod hba;
 mod initdb_choices;
@@ -19,7 +20,7 @@ pub mod version_differences;
 mod wal_retention;
 
 use std::fmt::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
@@ -89,14 +90,17 @@ impl ServerSettings {
     pub async fn write(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let data = layout.data();
         let choices = durable::run_off_thread(&data.clone(), move || initdb_choices::lines(&data)).await?;
-        let files = [
+        let mut files = vec![
             // The user's lines override initdb's choices, because the last line for a parameter counts.
-            ("postgresql.conf", choices + &self.user.render(self.protocol.major)?),
-            ("postgresql.auto.conf", self.protocol.render()?),
-            ("pg_ident.conf", self.hba.render_ident()),
-            ("pg_hba.conf", self.hba.render()),
+            ("postgresql.conf".into(), choices + &self.user.render(self.protocol.major)?),
+            ("postgresql.auto.conf".into(), self.protocol.render()?),
+            ("pg_ident.conf".into(), self.hba.render_ident()),
+            ("pg_hba.conf".into(), self.hba.render()),
         ];
-        write_files(layout, files.to_vec(), durable::write_if_changed).await
+        if let Some(guard) = &self.protocol.commit_guard {
+            files.push((commit_guard::main_file(layout), commit_guard::render(guard, layout, &self.user)?));
+        }
+        write_files(layout, files, durable::write_if_changed).await
     }
 
     /// Writes only `postgresql.auto.conf`, for a running server. Returns whether the file differed, either
@@ -104,20 +108,24 @@ impl ServerSettings {
     /// [`ServerSettings::write`] renders it again before every start
     /// (`docs/development/decisions/0015-what-is-rendered-is-not-flushed.md`).
     pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
-        let files = vec![("postgresql.auto.conf", self.protocol.render()?)];
+        let files = vec![("postgresql.auto.conf".into(), self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await
     }
 
     /// Writes only `pg_hba.conf` and `pg_ident.conf`, without flushing (see [`Self::write_protocol`]).
     pub async fn write_hba(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
-        let files = vec![("pg_ident.conf", self.hba.render_ident()), ("pg_hba.conf", self.hba.render())];
+        let files = vec![
+            ("pg_ident.conf".into(), self.hba.render_ident()),
+            ("pg_hba.conf".into(), self.hba.render()),
+        ];
         write_files(layout, files, durable::replace_if_changed).await
     }
 }
 
+/// Relative paths are in the data directory.
 async fn write_files(
     layout: &Layout,
-    files: Vec<(&'static str, String)>,
+    files: Vec<(PathBuf, String)>,
     write: fn(&Path, &[u8], u32) -> Result<bool, DurableError>,
 ) -> Result<bool, ServerSettingsError> {
     let data = layout.data();

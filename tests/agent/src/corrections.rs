@@ -72,7 +72,7 @@ fn settings_cases() -> Vec<Case> {
             code: "Parameters",
             message: "could not access file \"not_there\"",
             correction: json!({"postgres": {"sharedPreloadLibraries": ["pg_stat_statements"]}}),
-            check: ("SELECT current_setting('shared_preload_libraries')", "pg_stat_statements"),
+            check: ("SELECT split_part(current_setting('shared_preload_libraries'), ',', 2)", "pg_stat_statements"),
         },
         Case {
             name: "a line of pg_hba.conf that PostgreSQL refuses",

@@ -42,6 +42,7 @@ impl LocalMember {
             fs::create_dir_all(directory.join(part)).unwrap();
         }
         fs::write(directory.join("kubeconfig"), kubeconfig(name, api)).unwrap();
+        fs::write(directory.join("commit_guard.so"), guard::LIBRARY).unwrap();
         let layout =
             Layout::new(directory.join("volume")).with_socket(directory.join("run"), ports::POSTGRES);
         Self {
@@ -81,6 +82,12 @@ impl LocalMember {
     pub fn use_released_agent(&self) {
         self.released_agent
             .get_or_init(|| ReleasedAgent::prepare(&self.directory, &self.name, &self.api).unwrap());
+    }
+
+    /// Replaces the guard by a library that leaves commits alone, as under an agent of 0.2.0. Call it before a start.
+    pub fn remove_commit_guard(&self) {
+        fs::copy(self.binaries.join("../lib/auto_explain.so"), self.directory.join("commit_guard.so"))
+            .unwrap();
     }
 
     pub fn has_new_image(&self) -> bool {
@@ -141,6 +148,7 @@ impl LocalMember {
             .env("MATRIARCH_TLS_DIR", self.tls())
             .env("MATRIARCH_SOCKET_DIR", self.layout.socket_directory())
             .env("MATRIARCH_PG_BIN", binaries)
+            .env("MATRIARCH_COMMIT_GUARD", self.directory.join("commit_guard.so"))
             .env("MATRIARCH_PG_LISTEN", self.address.to_string())
             .env("MATRIARCH_LIVE_LISTEN", at(ports::LIVE))
             .env("MATRIARCH_HTTP_LISTEN", at(ports::HTTP))

@@ -271,6 +271,7 @@ impl Context {
         );
         protocol.listen_addresses.clone_from(&self.config.pg_listen);
         protocol.tls = Some(self.cluster_config.server_tls());
+        protocol.commit_guard = Some(self.config.commit_guard.clone());
         protocol.requires_tls_13 = wanted.requires_tls_13;
         protocol.names = if *names == Names::Unknown { Names::Placeholder } else { names.clone() };
         protocol.timeouts = self.replication_timeouts();

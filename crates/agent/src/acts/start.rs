@@ -223,6 +223,7 @@ pub(super) async fn launch_with_parameters(
     Box::pin(launched::note_parameters(&context.server.layout, parameters)).await;
     let (programs, layout) = (binaries.clone(), context.server.layout.clone());
     let command = off_thread::run(move || postgres::server::StartCommand::new(&programs, &layout)).await?;
+    let command = command.with_commit_guard(&context.server.layout);
     let text =
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));
     let mut args = command.args.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;

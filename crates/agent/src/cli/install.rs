@@ -1,4 +1,4 @@
-//! The init container: copies the agent into the pod and writes a passwd file for the pod's user.
+//! The init container: copies the agent and the commit guard into the pod, and writes a passwd file for the pod's user.
 //!
 //! The agent copies itself, because its image has no shell and no `cp`. initdb and libpq need a passwd entry
 //! for whichever UID the pod runs as (P26).
@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use clap::Args;
 use rustix::process::{getgid, getuid};
+
+use crate::configuration::agent_config::COMMIT_GUARD_FILE;
 
 /// Flags of `matriarch-agent install`.
 #[derive(Debug, Clone, Args)]
@@ -44,6 +46,9 @@ pub fn install(install: &Install) -> anyhow::Result<()> {
         write_atomically(&to, 0o755, |file| io::copy(&mut from, file).map(drop))
     };
     copy().with_context(|| format!("cannot copy the agent to {}", to.display()))?;
+    // Where the kubelet's directory is `noexec`, a library loads only from a read-only mount, such as this one.
+    write_atomically(&install.to.join(COMMIT_GUARD_FILE), 0o755, |file| file.write_all(guard::LIBRARY))
+        .context("cannot write the commit guard")?;
 
     let (uid, gid) = (getuid().as_raw(), getgid().as_raw());
     let group = install.passwd.with_file_name("group");

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use api::names::{paths, ports};
@@ -12,6 +12,8 @@ use api::parameters::tuning::Memory;
 use clap::Args;
 use ha::MemberName;
 use postgres::failover::outgoing_gate::OutgoingGate;
+
+pub(crate) const COMMIT_GUARD_FILE: &str = "commit_guard.so";
 
 /// Flags and environment of `matriarch-agent run`.
 #[derive(Debug, Clone, Args)]
@@ -76,6 +78,9 @@ pub struct AgentConfig {
     /// The directory with pgBackRest. A pod without pgBackRest archives nothing.
     #[arg(long, env = "MATRIARCH_PGBACKREST", default_value = paths::PGBACKREST, hide = true)]
     pub pgbackrest: PathBuf,
+    /// The library that keeps commits waiting for standbys, which `install` has put beside the agent.
+    #[arg(long, env = "MATRIARCH_COMMIT_GUARD", default_value_os_t = Path::new(paths::BIN).join(COMMIT_GUARD_FILE), hide = true)]
+    pub commit_guard: PathBuf,
     /// Writes every decision and its inputs to this file, for `cargo xtask sim --replay`. Logging begins when
     /// the agent starts and ends when the file reaches 256 MiB.
     #[arg(long, env = "MATRIARCH_DECISION_LOG")]

@@ -30,5 +30,6 @@ fn install_writes_the_binary_and_the_passwd_and_group_files() {
     assert!(
         fs::read_to_string(dir.path().join("etc/group")).unwrap().starts_with(&format!("postgres:x:{gid}:"))
     );
-    assert_eq!(fs::read_dir(&bin).unwrap().count(), 1, "nothing else is left");
+    assert_eq!(fs::read(bin.join("commit_guard.so")).unwrap(), guard::LIBRARY);
+    assert_eq!(fs::read_dir(&bin).unwrap().count(), 2, "nothing else is left");
 }

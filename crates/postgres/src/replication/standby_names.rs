@@ -11,7 +11,7 @@ use tokio_postgres::error::SqlState;
 
 use crate::command::deadline::Deadline;
 use crate::files::layout::Layout;
-use crate::server::session::{ConnectError, Session, SessionOptions, SqlError, column};
+use crate::server::session::{ConnectError, Session, SessionOptions, SqlError};
 use crate::settings::reload::{ReloadError, reload};
 use crate::settings::{ServerSettings, ServerSettingsError};
 
@@ -76,7 +76,7 @@ async fn write_names(
 /// Proves that commits wait for standbys: makes a test commit and checks that its wait event is `SyncRep`.
 /// `synchronous_standby_names` must already be the placeholder, a name that no standby has.
 ///
-/// The commit's session is then terminated, so the commit stays local and is never acknowledged (P4).
+/// Nothing but a standby ends that wait. So a commit that still waits is the proof for later calls too.
 pub async fn prove_commits_wait(
     layout: &Layout,
     session: &Session,
@@ -106,36 +106,36 @@ async fn open_probe(layout: &Layout, deadline: Deadline) -> Result<Session, Conn
 async fn watch_probe(probe: &Session, session: &Session, timeout: Duration) -> Result<(), NamesError> {
     const COMMIT: &str = "SELECT pg_logical_emit_message(true, 'matriarch', 'probe')";
     let deadline = Deadline::after(timeout);
-    let pid = probe.backend_pid().await?;
+    if is_own_commit_waiting(session).await? {
+        return Ok(());
+    }
     let keep_committing = async {
         // A commit that returns proves nothing: the checkpointer may not have set its flag yet.
         loop {
             if let Err(error) = probe.batch("commit the probe", COMMIT).await {
-                return error;
+                return Err(error.into());
             }
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     };
-    let seen = tokio::select! {
-        error = keep_committing => Err(error),
-        seen = is_seen_waiting(session, pid, deadline) => seen,
+    let watch = async {
+        while !deadline.passed() {
+            if is_own_commit_waiting(session).await? {
+                return Ok(());
+            }
+            deadline.sleep(Duration::from_millis(2)).await;
+        }
+        Err(NamesError::NotInForce { timeout })
     };
-    session.rows("end the probe", "SELECT pg_terminate_backend($1)", &[&pid]).await?;
-    if seen? { Ok(()) } else { Err(NamesError::NotInForce { timeout }) }
+    tokio::select! {
+        failed = keep_committing => failed,
+        seen = watch => seen,
+    }
 }
 
-async fn is_seen_waiting(session: &Session, pid: i32, deadline: Deadline) -> Result<bool, SqlError> {
-    const WHAT: &str = "observe the probe";
-    const QUERY: &str =
-        "SELECT wait_event IS NOT DISTINCT FROM 'SyncRep' FROM pg_stat_activity WHERE pid = $1";
-    while !deadline.passed() {
-        let rows = session.rows(WHAT, QUERY, &[&pid]).await?;
-        if let Some(row) = rows.first()
-            && column::<bool>(WHAT, row, 0)?
-        {
-            return Ok(true);
-        }
-        deadline.sleep(Duration::from_millis(2)).await;
-    }
-    Ok(false)
+async fn is_own_commit_waiting(session: &Session) -> Result<bool, SqlError> {
+    const QUERY: &str = "\
+SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep'
+                  AND usesysid = 'postgres'::regrole AND application_name = 'matriarch' AND client_addr IS NULL)";
+    session.value("observe the probe", QUERY, &[]).await
 }

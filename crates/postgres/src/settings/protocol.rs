@@ -80,6 +80,8 @@ pub struct Protocol {
     pub cluster_name: String,
     /// `None` only in tests.
     pub tls: Option<ServerTls>,
+    /// The path of the library that keeps commits waiting. `None` only in tests.
+    pub commit_guard: Option<PathBuf>,
     pub requires_tls_13: bool,
     pub timeouts: TimeoutsFor,
     pub wal_level: WalLevel,
@@ -120,6 +122,7 @@ impl Protocol {
             layout,
             cluster_name: cluster_name.into(),
             tls: None,
+            commit_guard: None,
             requires_tls_13: false,
             timeouts: TimeoutsFor::Members,
             wal_level: WalLevel::Replica,

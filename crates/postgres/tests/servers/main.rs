@@ -7,6 +7,7 @@ mod common;
 
 mod checks;
 mod collations;
+mod commit_guard;
 mod crash;
 mod databases;
 mod diverged_wal;

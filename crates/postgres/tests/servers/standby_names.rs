@@ -55,7 +55,7 @@ each_major!(i7_real_names_follow_the_proof_and_release_the_right_commits, async 
 });
 
 each_major!(p04_a_terminated_wait_is_no_success, async |lab| {
-    let one = PgMember::primary(&lab, 1).await;
+    let one = PgMember::primary_without_guard(&lab, 1).await;
     one.make_table().await;
     let client = one.client().await;
     let waiting = tokio::spawn(async move { client.execute(INSERT, &[]).await });

@@ -26,7 +26,10 @@ const AFFECTED: [(&str, &str); 22] = [
     ("README.md docs/ examples/", "manual examples extensions ldap velero without-kubernetes diagram"),
     ("Dockerfile .github/ xtask/src/release xtask/src/images xtask/src/test/packaging", "packaging:"),
     ("xtask/rig/ xtask/src/rig xtask/src/golang xtask/src/conda", "environments:"),
-    ("crates/postgres/ crates/backup/ crates/parameters/ tests/differential/", "postgres: agent:"),
+    (
+        "crates/postgres/ crates/guard/ crates/backup/ crates/parameters/ tests/differential/",
+        "postgres: agent:",
+    ),
     ("crates/agent/ crates/ha/ crates/kubernetes/ tests/agent/", "agent:"),
     ("crates/operator/ crates/api/ crates/kubernetes/ tests/operator/", "operator:"),
     ("crates/ charts/ tests/e2e/ tests/client/", "e2e:"),

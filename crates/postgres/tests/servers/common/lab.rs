@@ -38,6 +38,7 @@ impl PgLab {
             let private = std::os::unix::fs::PermissionsExt::from_mode(0o600);
             std::fs::set_permissions(key_path, private).unwrap();
         };
+        std::fs::write(path("commit_guard.so"), guard::LIBRARY).unwrap();
         leaf("server", "pg", vec!["pg.test".to_owned()]);
         leaf("client", MEMBER_GROUP, vec![]);
         Self {
@@ -58,6 +59,10 @@ impl PgLab {
 
     pub(crate) fn path(&self) -> &Path {
         self.root.path()
+    }
+
+    pub(crate) fn commit_guard(&self) -> PathBuf {
+        self.path().join("commit_guard.so")
     }
 
     /// Builds a libc locale that the test images lack. Servers that this test starts later can use it.

@@ -50,6 +50,7 @@ impl PgMember {
         let mut protocol = Protocol::new(lab.binaries.major(), layout.clone(), incarnation, "pg");
         "127.0.0.1".clone_into(&mut protocol.listen_addresses);
         protocol.tls = Some(lab.server_tls.clone());
+        protocol.commit_guard = Some(lab.commit_guard());
         let mut hba = Hba::closed();
         hba.gate = GateState::Open;
         hba.os_user = os_user();
@@ -62,6 +63,14 @@ impl PgMember {
     /// The running primary of a new cluster. Its commits wait for a standby that does not exist.
     pub(crate) async fn primary(lab: &Arc<PgLab>, number: u64) -> Self {
         let mut member = Self::new(lab, number);
+        member.initialize().await;
+        member
+    }
+
+    /// Like [`Self::primary`], for tests of what PostgreSQL does by itself.
+    pub(crate) async fn primary_without_guard(lab: &Arc<PgLab>, number: u64) -> Self {
+        let mut member = Self::new(lab, number);
+        member.settings.protocol.commit_guard = None;
         member.initialize().await;
         member
     }
@@ -123,7 +132,10 @@ impl PgMember {
     async fn spawn(&mut self) {
         remove_stale_files(&self.layout).unwrap();
         self.settings.write(&self.layout).await.unwrap();
-        let command = StartCommand::new(&self.lab.binaries, &self.layout).unwrap();
+        let mut command = StartCommand::new(&self.lab.binaries, &self.layout).unwrap();
+        if self.settings.protocol.commit_guard.is_some() {
+            command = command.with_commit_guard(&self.layout);
+        }
         let log = std::fs::File::options().create(true).append(true).open(&self.log).unwrap();
         let child = tokio::process::Command::new(&command.program)
             .args(&command.args)

@@ -94,7 +94,7 @@ impl PgMember {
     /// Waits until a client's commit waits for synchronous standbys.
     pub(crate) async fn wait_for_waiting_commit(&self) {
         let session = self.session().await;
-        let seen = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+        let seen = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND application_name <> 'matriarch'";
         wait_until("a commit waits", async || session.get::<i64>(seen).await != 0).await;
     }
 

@@ -24,7 +24,7 @@ each_major!(p01_a_waiting_commit_is_hidden_on_the_primary_and_shown_on_a_standby
 });
 
 each_major!(p02_cancelling_the_wait_looks_like_success_but_for_a_warning, async |lab| {
-    let one = PgMember::primary(&lab, 1).await;
+    let one = PgMember::primary_without_guard(&lab, 1).await;
     one.make_table().await;
     let (client, mut connection) = one.client_config().connect(tokio_postgres::NoTls).await.unwrap();
     let notices = tokio::spawn(async move {
@@ -51,7 +51,7 @@ each_major!(p02_cancelling_the_wait_looks_like_success_but_for_a_warning, async 
 });
 
 each_major!(p03_a_statement_timeout_ends_the_wait_inside_do_and_not_of_a_plain_commit, async |lab| {
-    let one = PgMember::primary(&lab, 1).await;
+    let one = PgMember::primary_without_guard(&lab, 1).await;
     one.make_table().await;
     let client = one.client().await;
     client.batch_execute("SET statement_timeout = '100ms'").await.unwrap();
