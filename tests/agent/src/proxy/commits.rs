@@ -85,6 +85,8 @@ async fn insert_before_a_query(mut client: RawClient) -> Result<String> {
 }
 
 pub(super) async fn the_same_run_gives_verdicts(cluster: &ProxiedCluster) -> Result<()> {
+    // Only then does a cancel end a commit's wait.
+    cluster.member("pg-0").remove_commit_guard();
     cluster.start().await?;
     let (admin, gate) = (cluster.admin().await?, close_gate(cluster).await?);
     let signal = async |function: &str, event: &str| {
