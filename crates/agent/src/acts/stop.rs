@@ -6,11 +6,15 @@
 //! walsender has exited, or 200 ms after the checkpoint, except in asynchronous mode. In either mode, it
 //! kills a server whose stop stalls.
 //!
+//! The stop cannot end a commit that waits for standbys, and no standby can connect once it has begun. If too few
+//! stream, the stop stalls and the server is killed. Emptying the standby names would acknowledge those commits.
+//!
 //! The agent may also terminate a stuck walsender before the checkpoint. Suppose that a standby freezes while
 //! its walsender still has WAL to send. The walsender then blocks in a write. PostgreSQL waits for it and
 //! does not begin the shutdown checkpoint. Terminating the walsender lets the stop go on. But its standby
 //! then misses the checkpoint record, and cannot take over without it. So the agent terminates a walsender
-//! only if another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`).
+//! only if another standby keeps up (`crates/postgres/tests/servers/planned_stop.rs`), and if the last commits do
+//! not need it.
 //!
 //! A passive member never takes over, and gets the last WAL from the next primary. So its walsender is
 //! terminated as soon as the stop begins. The same goes for the consumers of logical slots.
@@ -23,10 +27,10 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::DurabilityMode;
-use ha::{Gate, Instant, StopMode};
+use ha::{Gate, Instant, Names, StopMode};
 use postgres::command::stall::{poll_interval, run_unless_stalled};
 use postgres::failover::promote::{flush_position, in_recovery};
-use postgres::replication::standbys::{WalsenderRow, walsenders};
+use postgres::replication::standbys::{WalsenderRow, is_commit_waiting, walsenders};
 use postgres::server::checkpointer_pid;
 use postgres::{Session, wal::archiver};
 
@@ -54,6 +58,8 @@ const CHECKPOINTER_EXIT_TIMEOUT: Duration = Duration::from_millis(50);
 const SLOW_STOP_AFTER: Duration = Duration::from_millis(250);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+/// How long a stop is put off for standbys that connect again, as they do after a change of the standby names.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A walsender counts as stuck if it needs longer than this to send the WAL written before the stop.
 const STUCK_AFTER: Duration = Duration::from_millis(100);
 /// Pause between signals to a stuck walsender. The first signal only interrupts its current write.
@@ -66,7 +72,7 @@ const UPGRADE_WALSENDER_GRACE: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct WalsenderProcess {
     process: ProcessHandle,
-    /// The walsender did not send all WAL from before the stop within `STUCK_AFTER`.
+    /// The walsender did not send all WAL from before the stop within `STUCK_AFTER`, and commits can do without it.
     stuck: bool,
     /// The walsender's standby keeps up and can take over.
     can_take_over: bool,
@@ -179,7 +185,21 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
     {
         tracing::info!(error = telemetry::report(&error), "archiving could not be paused before the stop");
     }
+    let began = clock::now();
+    while facts.gate == Gate::Open
+        && clock::now().since(began) < RECONNECT_TIMEOUT
+        && is_commit_waiting(&session).await?
+        && !can_acknowledge(&facts.names, walsenders(&session).await?.iter().filter(|it| it.is_streaming()))
+    {
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
     Ok(session)
+}
+
+/// Whether the standbys of these walsenders are enough to release a commit.
+fn can_acknowledge<'a>(names: &Names, senders: impl Iterator<Item = &'a WalsenderRow>) -> bool {
+    let Names::Quorum { members, acks } = names else { return true };
+    senders.filter_map(WalsenderRow::member).filter(|it| members.contains(it)).count() >= *acks as usize
 }
 
 /// Returns `None` on a standby. On a primary, looks up the walsenders and the checkpointer now, because a
@@ -208,8 +228,11 @@ async fn find_awaited_processes(
         tokio::time::sleep(POLL_INTERVAL).await;
         senders = walsenders(session).await?;
     }
+    let are_others_enough =
+        can_acknowledge(&context.server.facts.get().names, senders.iter().filter(|it| keeps_up(it)));
     let stream = |sender: &WalsenderRow| {
-        let (stuck, can_take_over) = (is_stuck(sender), keeps_up(sender) && sender.member().is_some());
+        let (stuck, can_take_over) =
+            (is_stuck(sender) && are_others_enough, keeps_up(sender) && sender.member().is_some());
         Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };
     // A consumer may have connected during the wait.

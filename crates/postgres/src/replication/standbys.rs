@@ -84,6 +84,11 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
     Ok(found)
 }
 
+pub async fn is_commit_waiting(session: &Session) -> Result<bool, SqlError> {
+    const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep')";
+    session.value("look for waiting commits", QUERY, &[]).await
+}
+
 /// Terminates every walsender with a member's application name, and returns their number. Use this to make a
 /// new `synchronous_standby_names` take effect. A running walsender reloads the setting at an unknown time,
 /// but a new walsender starts with the current value (§6).

@@ -56,11 +56,16 @@ pub async fn max_senders(session: &Session) -> Result<usize, SqlError> {
 
 /// Ends every process that holds a logical slot now, and waits until they have let go. A running process reads a
 /// new `synchronized_standby_slots` at an unknown time, but the next one starts with it.
+///
+/// A session whose commit waits for standbys is not awaited. It ends after that commit, and decodes nothing more.
 pub async fn end_slot_holders(session: &Session, timeout: Duration) -> Result<(), SqlError> {
     const WHAT: &str = "end the consumers of logical slots";
     const END: &str = "\
-SELECT active_pid, pg_terminate_backend(active_pid) FROM pg_replication_slots
- WHERE slot_type = 'logical' AND active AND ($1::int[] IS NULL OR active_pid = ANY ($1))";
+WITH ended AS MATERIALIZED (
+  SELECT active_pid, pg_terminate_backend(active_pid) FROM pg_replication_slots
+   WHERE slot_type = 'logical' AND active AND ($1::int[] IS NULL OR active_pid = ANY ($1)))
+SELECT active_pid FROM ended
+ WHERE NOT EXISTS (SELECT FROM pg_stat_get_activity(active_pid) WHERE wait_event = 'SyncRep')";
     let deadline = Deadline::after(timeout);
     let mut left: Option<Vec<i32>> = None;
     // One signal only interrupts the write of a walsender whose consumer does not read.
