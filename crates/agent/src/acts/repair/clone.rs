@@ -132,8 +132,8 @@ async fn remove_before_clone(context: &Context, record: &Record, diverged: bool)
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
     ensure!(
         !is_copy || !record.electorates.iter().any(|electorate| electorate.members.contains(&me)),
-        "commits depend on this copy, and the volume has no room for a second one: raise {}, or set \
-         spec.durability.whenShort to continue until this member is back",
+        "commits depend on this copy, and the volume has no room for a second one: raise {}, or bring \
+         back or add another standby, on which commits can depend instead",
         context.config.size_field()
     );
     remove_present_directory(context, diverged).await
