@@ -1,5 +1,5 @@
-//! A subscription confirms only what every later primary has (S10). The same faults hit one cluster twice: they
-//! lose a row without `logicalReplication`, and none with it.
+//! A subscription confirms only what every later primary has (S10), with its default options and without
+//! `logicalReplication`.
 
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
@@ -14,10 +14,8 @@ use crate::member::LocalMember;
 use crate::objects::LONG_TIMEOUT;
 use crate::test_cluster::{TestCluster, postgres_binaries, until};
 
-const PROTECTED_ROW: i32 = 5;
 const TABLE: &str = "CREATE TABLE public.copied (i int PRIMARY KEY)";
 const ROWS: &str = "SELECT array_agg(i ORDER BY i)::text FROM public.copied";
-const LEVELS: &str = "SELECT string_agg(subsynccommit, ' ' ORDER BY subname) FROM pg_subscription";
 const TIMEOUTS: &str = "SELECT concat_ws(' ', current_setting('wal_sender_timeout'),
     current_setting('wal_receiver_timeout'), current_setting('wal_retrieve_retry_interval'))";
 
@@ -33,43 +31,26 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
     wait_for(&second.layout, TIMEOUTS, "1min 5s 100ms").await?;
 
-    // The control: `synchronous_commit = on` is not enough.
+    wait_for_event(cluster, first, "DurabilityLowered").await?;
+    let log = first.log(true);
+    ensure!(
+        log.contains(r#"subscription \\\"lossy"#) && !log.contains(r#"subscription \\\"A copy"#),
+        "a wrong warning"
+    );
+
     restart_with_unreplicated_row(cluster, &publisher, first, second, 2).await?;
-    let is_confirmed = "SELECT (confirmed_flush_lsn > lsn)::text FROM pg_replication_slots, public.last_row";
-    wait_for(&publisher.layout, is_confirmed, "true").await?;
-    fail_over(cluster, first, second).await?;
-    publisher.insert(3).await?;
-    wait_for(&second.layout, ROWS, "{1,3}").await?;
-    wait_for_log(second, "a failover can lose its rows, unless you enable").await?;
-    wait_for_event(cluster, second, "DurabilityLowered").await?;
-
-    run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" SET (synchronous_commit = off)"#).await?;
-    cluster.change_settings(&json!({"logicalReplication": true}));
-    // The restart that the operator would ask for. Without a worker, it adds no refusal to the log.
-    run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" DISABLE"#).await?;
-    second.kill();
-    second.start();
-    wait_for(&second.layout, TIMEOUTS, "1min 1min 1s").await?;
-    first.start();
-    cluster.wait_for_roles("the former leader's return", "pg-1", Some("pg-0")).await?;
-    wait_for(&second.layout, LEVELS, "on local").await?;
-    wait_for_event(cluster, second, "SubscriptionChanged").await?;
-    run(&second.layout, r#"ALTER SUBSCRIPTION "A copy" ENABLE"#).await?;
-    wait_for(&first.layout, TIMEOUTS, "1min 5s 100ms").await?;
-
-    restart_with_unreplicated_row(cluster, &publisher, second, first, PROTECTED_ROW).await?;
     let refusal = r#"definition of service \"matriarch\" not found"#;
-    wait_for_log(second, refusal).await?;
-    second.kill();
-    first.start();
+    wait_for_log(first, refusal).await?;
+    first.kill();
+    second.start();
     // The promoted member keeps its gate closed while it has no standby. Another agent process must open it.
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
-    wait_for_log(first, refusal).await?;
-    first.kill_agent();
+    wait_for_log(second, refusal).await?;
+    second.kill_agent();
     cluster.change_settings(&json!({"durability": {"whenShort": "continue"}}));
-    publisher.insert(6).await?;
-    wait_for(&first.layout, ROWS, "{1,3,4,5,6}").await?;
-    wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
+    publisher.insert(3).await?;
+    wait_for(&second.layout, ROWS, "{1,2,3}").await?;
+    wait_for(&second.layout, TIMEOUTS, "1min 1min 1s").await?;
     ensure!(
         cluster.members.iter().all(|it| !it.log(true).contains("somebody had changed")),
         "a false report"
@@ -84,7 +65,7 @@ async fn subscribe(leader: &LocalMember, publisher: &Publisher) -> Result<()> {
     );
     run(&leader.layout, TABLE).await?;
     for (name, options) in [
-        ("A copy", "synchronous_commit = on, slot_name = copied, copy_data = false, disable_on_error"),
+        ("A copy", "slot_name = copied, copy_data = false, disable_on_error"),
         ("lossy", "synchronous_commit = local, connect = false"),
     ] {
         run(&leader.layout, &format!(r#"CREATE SUBSCRIPTION "{name}" {source} WITH ({options})"#)).await?;
@@ -110,9 +91,7 @@ async fn restart_with_unreplicated_row(
     publisher.insert(row).await?;
     let waits = "SELECT wait_event FROM pg_stat_activity JOIN pg_stat_subscription USING (pid)";
     wait_for(&leader.layout, waits, "SyncRep").await?;
-    if row == PROTECTED_ROW {
-        kill_only_postmaster(leader).await?;
-    }
+    kill_only_postmaster(leader).await?;
     leader.kill();
     leader.start();
     wait_for(&leader.layout, LAST_ROW, &row.to_string()).await
@@ -131,17 +110,6 @@ async fn kill_only_postmaster(leader: &LocalMember) -> Result<()> {
         leader.process("logical replication apply").map_or(Ok(()), |pid| Err(pid.to_string()))
     })
     .await
-}
-
-async fn fail_over(cluster: &TestCluster, leader: &LocalMember, standby: &LocalMember) -> Result<()> {
-    leader.kill();
-    cluster.change_settings(
-        &json!({"durability": {"whenShort": "continue"}, "failover": {"detectionMs": 2000}}),
-    );
-    standby.start();
-    cluster.wait_for_roles("the failover", &standby.name, None).await?;
-    cluster.change_settings(&json!({"failover": {"detectionMs": LONG_TIMEOUT.as_millis()}}));
-    Ok(())
 }
 
 /// A plain server that listens only on its socket.
@@ -166,16 +134,13 @@ impl Publisher {
         let publisher = Self { layout, postmaster };
         let session = retry(async || Ok(Session::open(&publisher.layout, LONG_TIMEOUT).await?)).await?;
         session.batch("create the database", "CREATE DATABASE app").await?;
-        let publish = "CREATE PUBLICATION copied FOR TABLE public.copied;
-            CREATE TABLE public.last_row AS SELECT NULL::pg_lsn AS lsn";
+        let publish = "CREATE PUBLICATION copied FOR TABLE public.copied";
         run(&publisher.layout, &format!("{TABLE}; {publish}")).await?;
         Ok(publisher)
     }
 
-    /// Also notes a position of the WAL within the transaction.
     async fn insert(&self, row: i32) -> Result<()> {
-        let note = "UPDATE public.last_row SET lsn = pg_current_wal_insert_lsn()";
-        run(&self.layout, &format!("INSERT INTO public.copied VALUES ({row}); {note}")).await
+        run(&self.layout, &format!("INSERT INTO public.copied VALUES ({row})")).await
     }
 }
 

@@ -280,7 +280,7 @@ impl Context {
         if !protocol.passive {
             protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
         }
-        protocol.has_outgoing_gate = self.server.facts.get().has_outgoing_gate;
+        protocol.has_outgoing_gate = true;
         protocol.recycles_wal = self.recycles_wal();
         protocol.is_fed = upstream.is_none() && self.is_fed();
         if let Some(timeout) = self.site_archive_timeout() {

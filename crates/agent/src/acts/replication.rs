@@ -9,4 +9,3 @@ pub(crate) mod promote;
 mod rejecting_standby;
 pub(crate) mod seal;
 pub(crate) mod standby_names;
-pub(crate) mod subscriptions;

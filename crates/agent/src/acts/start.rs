@@ -24,7 +24,7 @@ use super::collations::{self, check_new_image};
 use super::promises::{keep_won_record, note_recorded_data, promise_to_follow};
 use super::record_checks::{ensure_recorded_leader, ensure_still_won};
 use super::repair::upstream_after_rewind::{self, ensure_same_timeline};
-use super::replication::subscriptions;
+use super::replication::gate::set_outgoing_gate;
 use crate::acts::context::Context;
 use crate::clock;
 use crate::configuration::launched;
@@ -120,7 +120,7 @@ pub(super) async fn start_primary(
     // Pass no control file: unlike a standby, a primary may set parameters such as `max_connections` below
     // the values in that file. Its standbys lower their values afterwards (P19).
     write_configuration(context, None, names, GateState::Closed).await?;
-    subscriptions::set_outgoing_gate(context, GateState::Closed).await?;
+    set_outgoing_gate(context, GateState::Closed).await?;
     let record = ensure_still_won(context, fence).await?;
     keep_won_record(context, &record).await?;
     prepare_primary_start(&context.server.layout).await?;
@@ -196,7 +196,7 @@ pub(super) async fn write_configuration(
         tracing::warn!(error = format!("{error:#}"), "the parameters could not be checked");
     }
     super::replication::logical_slots::prepare_start(context).await?;
-    Box::pin(subscriptions::prepare_start(context, &binaries)).await?;
+    Box::pin(context.config.places.outgoing_gate().install(&binaries)).await?;
     let upstream = context.server.facts.get().upstream;
     let mut settings = context.configuration(upstream.as_ref(), names, access)?;
     let effective = settings.user.effective();
@@ -228,13 +228,12 @@ pub(super) async fn launch_with_parameters(
         |text: OsString| text.into_string().map_err(|text| anyhow::anyhow!("not text: {}", text.display()));
     let mut args = command.args.into_iter().map(text).collect::<Result<Vec<_>, _>>()?;
     args.extend(parameters.iter().flat_map(|parameter| ["-c".to_owned(), parameter.clone()]));
-    let has_outgoing_gate = context.server.facts.get().has_outgoing_gate;
     let command = PostmasterCommand {
         program: command.program,
         args,
         cwd: context.server.layout.data(),
         log_directory: Some(context.config.places.log_pipes()),
-        outgoing_gate: has_outgoing_gate.then(|| context.config.places.outgoing_gate().directory),
+        outgoing_gate: Some(context.config.places.outgoing_gate().directory),
     };
     let pid = context.server.postmaster.start(command).await?;
     tracing::info!(pid, "started PostgreSQL");

@@ -48,14 +48,6 @@ impl ReportedEvents {
         if found.lowered_durability != self.findings.lowered_durability && !lowered.is_empty() {
             event_sender.send_warning(cluster_uid, "DurabilityLowered", &lowered);
         }
-        let reported = &self.findings.changed_subscriptions;
-        for subscription in found.changed_subscriptions.iter().filter(|it| !reported.contains(it)) {
-            let what = format!(
-                "{subscription} now has synchronous_commit = on, because a failover could lose its rows with \
-                 off. To accept that loss, set it to local"
-            );
-            event_sender.send_warning(cluster_uid, "SubscriptionChanged", &what);
-        }
         let foreign = found.foreign_settings.join("; ");
         if found.foreign_settings != self.findings.foreign_settings && !foreign.is_empty() {
             event_sender.send_warning(cluster_uid, "SettingsChanged", &foreign);

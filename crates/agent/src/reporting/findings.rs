@@ -28,7 +28,6 @@ impl SharedFindings {
             if changed {
                 tracing::warn!(
                     lowered_durability = ?findings.lowered_durability,
-                    changed_subscriptions = ?findings.changed_subscriptions,
                     foreign_settings = ?findings.foreign_settings,
                     passwords_differ = findings.passwords_differ,
                     diverged_wal = ?findings.diverged_wal,

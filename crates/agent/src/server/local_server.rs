@@ -65,7 +65,6 @@ impl LocalServer {
         if postmaster.current_state().pid().is_some() {
             let hba = tokio::fs::read_to_string(layout.data().join("pg_hba.conf")).await;
             facts.adopt_running_server(&hba.unwrap_or_default());
-            facts.update(|facts| facts.has_outgoing_gate = config.places.outgoing_gate().is_installed());
         }
         Self {
             volume: MeasuredVolume::measure_first(&layout).await,

@@ -50,8 +50,6 @@ pub(crate) struct ServerFacts {
     /// This agent process has closed the gate and kept it closed, so no client can be in the middle of a
     /// login. If an earlier agent process closed the gate, a login may still be in progress.
     pub(crate) closed_by_this_agent: bool,
-    /// Whether the postmaster was started with an `OutgoingGate`.
-    pub(crate) has_outgoing_gate: bool,
     /// A shutdown was requested, so the state that `PostgresProbe` last polled is out of date.
     pub(crate) stopping: bool,
     /// The `synchronous_standby_names` that are verified to be in effect.
@@ -130,7 +128,6 @@ impl ServerFacts {
             rewound_wal_end: None,
             gate: Gate::Closed,
             closed_by_this_agent: false,
-            has_outgoing_gate: false,
             stopping: false,
             names: Names::Unknown,
             primary_started: None,

@@ -113,9 +113,7 @@ impl PostgresProcesses {
             .process_group(0)
             .spawn()?;
         let pid = child.id();
-        let death_pipe =
-            if command.outgoing_gate.is_some() { DeathPipe::Wanted } else { DeathPipe::Unneeded };
-        *self = Self::Running { pid: pid.cast_signed(), death_pipe };
+        *self = Self::Running { pid: pid.cast_signed(), death_pipe: DeathPipe::default() };
         Ok(pid)
     }
 
@@ -140,7 +138,7 @@ impl PostgresProcesses {
                 let postmaster = self.pid();
                 let death_pipe = match self {
                     Self::Running { death_pipe, .. } => std::mem::take(death_pipe),
-                    _ => DeathPipe::Unneeded,
+                    _ => DeathPipe::default(),
                 };
                 *self = Self::Ending(PendingKill {
                     postmaster,

@@ -4,7 +4,7 @@
 //! back (S10). No parameter stops subscriptions without a restart. So the postmaster runs with `PGSERVICE`, and
 //! libpq refuses to connect while the service file lacks that service.
 //!
-//! The file exists exactly if the last postmaster was started in this way. Tested by `tests/agent`.
+//! Tested by `tests/agent`.
 
 use std::ffi::OsString;
 use std::fs;
@@ -32,10 +32,6 @@ pub struct OutgoingGate {
 }
 
 impl OutgoingGate {
-    pub fn is_installed(&self) -> bool {
-        self.directory.join(FILE).exists()
-    }
-
     /// Writes the file of an open gate. PostgreSQL must be stopped.
     pub async fn install(&self, binaries: &Binaries) -> Result<(), DurableError> {
         let (directory, places) = (self.directory.clone(), image_directories(binaries).await);
@@ -47,12 +43,6 @@ impl OutgoingGate {
             durable::replace_if_changed(&directory.join(FILE), content.as_bytes(), 0o600).map(drop)
         })
         .await
-    }
-
-    /// PostgreSQL must be stopped.
-    pub async fn uninstall(&self) -> Result<(), DurableError> {
-        let file = self.directory.join(FILE);
-        durable::run_file_work_in_order(&self.directory, move || durable::remove(&file).map(drop)).await
     }
 
     /// Takes effect at once, for new connections. The gate must be installed.

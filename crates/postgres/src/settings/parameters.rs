@@ -78,7 +78,8 @@ impl std::fmt::Display for LoweredDurability {
 }
 
 /// Finds roles, databases and subscriptions that lower `synchronous_commit` (P15). It does not detect
-/// sessions or SQL functions that lower the setting, although they can do so at any time.
+/// sessions or SQL functions that lower the setting, although they can do so at any time. A subscription's `off`
+/// does not count, because the commit guard raises it to `on`.
 pub async fn lowered_synchronous_commit(session: &Session) -> Result<Vec<LoweredDurability>, SqlError> {
     const WHAT: &str = "find lowered durability";
     const QUERY: &str = "\
@@ -91,7 +92,7 @@ SELECT r.rolname::text, d.datname::text, NULL::text, substr(c, strpos(c, '=') + 
  UNION ALL
 SELECT NULL::text, d.datname::text, s.subname::text, s.subsynccommit
   FROM pg_subscription AS s JOIN pg_database AS d ON d.oid = s.subdbid
- WHERE s.subsynccommit !~* '^(on|remote_apply|true|yes|1)$'
+ WHERE s.subsynccommit ~* '^(local|remote_write)$'
  ORDER BY 1, 2, 3";
     let mut lowered = Vec::new();
     for row in &session.rows(WHAT, QUERY, &[]).await? {

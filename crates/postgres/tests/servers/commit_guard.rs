@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ha::Names;
 use postgres::replication::standby_names::prove_commits_wait;
+use postgres::settings::WalLevel;
 use postgres::settings::parameters::pending_restart;
 use tokio::task::JoinHandle;
 use tokio_postgres::error::SqlState;
@@ -128,9 +129,9 @@ each_major!(a_fast_stop_waits_for_a_commit_and_is_clean_once_a_standby_has_it, a
     one.commit(INSERT).await;
     let receiver = two.process("walreceiver").await;
     crate::common::send_signal(receiver, rustix::process::Signal::STOP);
-    let _waiting = one.waiting_commit().await;
+    let waiting = one.waiting_commit().await;
     one.request_stop(ShutdownMode::Fast);
-    assert!(!one.ends_within(SIGNAL_DELAY).await);
+    assert!(!one.ends_within(SIGNAL_DELAY).await && !waiting.is_finished());
     crate::common::send_signal(receiver, rustix::process::Signal::CONT);
     assert!(one.ends_within(TIMEOUT).await && one.control().await.state.is_clean());
 });
@@ -173,4 +174,45 @@ each_major!(the_guard_asks_for_no_restart_and_leaves_no_trace_in_the_data, async
         let text = std::fs::read_to_string(one.layout.data().join(file)).unwrap();
         assert!(!text.contains("shared_preload_libraries") && !text.contains("include"), "{text}");
     }
+});
+
+each_major!(s10_a_subscription_waits_from_its_first_row_unless_it_is_local, async |lab| {
+    const WORKER_WAITS: &str =
+        "SELECT EXISTS (SELECT FROM pg_stat_activity JOIN pg_stat_subscription USING (pid)
+                                                WHERE wait_event = 'SyncRep')";
+    let mut publisher = PgMember::new(&lab, 2);
+    let mut one = two_phase_primary(&lab).await;
+    publisher.settings.user = one.settings.user.clone().with_decoding();
+    (publisher.settings.protocol.wal_level, publisher.settings.protocol.names) =
+        (WalLevel::Logical, Names::Alone);
+    publisher.initialize().await;
+    publisher.make_table().await;
+    publisher.sql(&format!("{INSERT}; CREATE PUBLICATION feed FOR TABLE public.t")).await;
+    one.make_table().await;
+    let (socket, port) = (publisher.layout.socket_directory().display(), publisher.layout.port());
+    let source = format!("CONNECTION 'host={socket} port={port} user=postgres' PUBLICATION feed");
+    one.sql(&format!("CREATE SUBSCRIPTION copy {source} WITH (two_phase)")).await;
+    let session = one.session().await;
+    let wait_for = async |query| wait_until(query, async || session.get::<bool>(query).await).await;
+
+    wait_for(WORKER_WAITS).await;
+    assert_eq!(one.count("t").await, 0);
+    one.set_names(Names::Alone).await;
+    wait_for("SELECT subtwophasestate = 'e' FROM pg_subscription").await;
+    publisher.sql(&format!("BEGIN; {INSERT}; PREPARE TRANSACTION 'a'")).await;
+    wait_for("SELECT count(*) = 1 FROM pg_prepared_xacts").await;
+
+    // No hook protects a worker's COMMIT PREPARED, and its successor would confirm it.
+    one.set_names(Names::Placeholder).await;
+    publisher.sql("COMMIT PREPARED 'a'").await;
+    wait_for(WORKER_WAITS).await;
+    one.sql(TERMINATE).await;
+    tokio::time::sleep(SIGNAL_DELAY).await;
+    assert!(session.get::<bool>(WORKER_WAITS).await);
+    one.set_names(Names::Alone).await;
+
+    one.sql("ALTER SUBSCRIPTION copy SET (synchronous_commit = local)").await;
+    one.set_names(Names::Placeholder).await;
+    publisher.sql(INSERT).await;
+    wait_for("SELECT count(*) = 3 FROM public.t").await;
 });

@@ -70,7 +70,7 @@ each_major!(a_logical_slot_is_halted_and_blocked_once_lost, async |lab| {
 });
 
 each_major!(a_name_that_is_not_utf8_hides_no_slot_or_subscription, async |lab| {
-    const SUBSCRIBE: &str = "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false)";
+    const SUBSCRIBE: &str = "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false, synchronous_commit = local)";
     const RENAME: &str = r"DO $$ BEGIN
         EXECUTE format('ALTER DATABASE renamed RENAME TO %I', repeat(E'caf\xe9', 15));
     END $$";

@@ -120,9 +120,9 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
     ] {
         session.sql(lower).await;
     }
-    // A subscription has `synchronous_commit = off` by default. The subscriber then confirms changes to its
-    // publisher while a failover could still lose them.
-    let subscribe = "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
+    // The commit guard raises a subscription's default, `off`.
+    let subscribe = "CREATE SUBSCRIPTION copy CONNECTION 'host=x' PUBLICATION x WITH (connect = false, synchronous_commit = local);
+        CREATE SUBSCRIPTION plain CONNECTION 'host=x' PUBLICATION x WITH (connect = false)";
     session.sql(subscribe).await;
     let found = parameters::lowered_synchronous_commit(&session).await.unwrap();
     let mut found: Vec<String> = found.iter().map(ToString::to_string).collect();
@@ -134,7 +134,7 @@ each_major!(p15_whoever_lowered_synchronous_commit_is_named, async |lab| {
             "every role in every database: synchronous_commit = 0",
             "role \"Od d\" in database \"loose\": synchronous_commit = remote_write",
             "role \"fast\": synchronous_commit = off",
-            "subscription \"copy\" in database \"postgres\": synchronous_commit = off",
+            "subscription \"copy\" in database \"postgres\": synchronous_commit = local",
         ]
     );
     // With `synchronous_commit = off`, a commit succeeds although no standby has flushed it.

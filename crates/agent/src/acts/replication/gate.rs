@@ -9,7 +9,6 @@ use postgres::failover::gate::GateError;
 use postgres::settings::reload::{FileErrors, ReloadError};
 use postgres::settings::{GateState, ServerSettings};
 
-use super::subscriptions::set_outgoing_gate;
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
 use crate::acts::stop::stop_postgres;
@@ -58,6 +57,12 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         context.server.facts.update(|facts| facts.gate = Gate::Closed);
     }
     opened
+}
+
+/// Keeps subscriptions from connecting, or lets them (S10). Close this after the gate for clients, and open it
+/// before. Then no crash leaves it closed on a member that serves.
+pub(crate) async fn set_outgoing_gate(context: &Context, state: GateState) -> anyhow::Result<()> {
+    Ok(context.config.places.outgoing_gate().set(state).await?)
 }
 
 /// Reports the gate as closed if the act fails or is cancelled before it has requested the reload.

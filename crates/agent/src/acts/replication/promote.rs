@@ -25,8 +25,8 @@ use postgres::replication::slots::slots;
 use postgres::settings::{GateState, ServerSettings};
 use session::verdict::Restart;
 
+use super::gate::set_outgoing_gate;
 use super::rejecting_standby;
-use super::subscriptions::set_outgoing_gate;
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
 use crate::acts::promises::{give_up_damaged_wal, keep_won_record};

@@ -18,8 +18,8 @@ use postgres::server::rejecting_standby::{PromotionRequest, find_end_of_files, h
 use postgres::server::session::ConnectError;
 use postgres::settings::GateState;
 
+use super::gate::set_outgoing_gate;
 use super::standby_names;
-use super::subscriptions::set_outgoing_gate;
 use crate::acts::context::Context;
 use crate::acts::promises::{give_up_damaged_wal, keep_won_record, promise_seal};
 use crate::acts::record_checks::{ensure_still_won, known_won_record};

@@ -13,14 +13,13 @@ use ha::{Announcement, Condition, Names};
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
 use postgres::server::subtransactions::find_overflowed;
-use postgres::settings::parameters::in_use;
+use postgres::settings::parameters::{in_use, lowered_synchronous_commit};
 use postgres::settings::reload::reload;
 use postgres::settings::render_names;
 
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
-use crate::acts::replication::subscriptions::describe_lowered_durability;
 use crate::acts::shadow::is_shadow;
 use crate::reporting::findings::list_diverged_wal;
 use crate::server::faults::pages::look_for_damage;
@@ -79,8 +78,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         // its value, the standby can now do so too, at its next restart (P19).
         context.parameters.update(|state| state.given = None);
     }
-    let lowered_durability =
-        if is_standby { Vec::new() } else { describe_lowered_durability(context, &session).await? };
+    let lowered = if is_standby { Vec::new() } else { lowered_synchronous_commit(&session).await? };
     let passwords_differ =
         if is_standby { None } else { describe_password_differences(context, &session).await? };
     let is_rejecting = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
@@ -88,7 +86,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         if is_rejecting && !is_standby { find_overflowed(&session).await? } else { Vec::new() };
     let diverged_wal = list_diverged_wal(&context.server.layout).await?;
     context.findings.update(|findings| {
-        findings.lowered_durability = lowered_durability;
+        findings.lowered_durability = lowered.iter().map(ToString::to_string).collect();
         findings.foreign_settings = foreign_settings;
         findings.many_savepoints = many_savepoints;
         findings.passwords_differ = passwords_differ;

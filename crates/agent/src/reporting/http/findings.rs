@@ -15,9 +15,6 @@ const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 pub struct Findings {
     /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
     pub lowered_durability: Vec<String>,
-    /// The leader only: the subscriptions that it has just made wait for standbys.
-    #[serde(skip)]
-    pub changed_subscriptions: Vec<String>,
     /// The protocol's PostgreSQL parameters that `ALTER SYSTEM` changed or that have unexpected values (P15).
     pub foreign_settings: Vec<String>,
     /// The leader only: transactions with so many savepoints that a standby rejects connections (P29).

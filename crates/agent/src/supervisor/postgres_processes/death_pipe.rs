@@ -1,7 +1,8 @@
-//! Hides the postmaster's death from its children until they are killed (S10).
+//! Hides the postmaster's death from its children until they are killed.
 //!
-//! A subscription's worker that notices the death stops waiting for standbys, and confirms to its publisher all that
-//! it has received. The children learn of the death when a pipe loses its last writer, so the supervisor is one too.
+//! A commit that notices the death stops waiting for standbys. Other sessions then see it, and a subscription's worker
+//! confirms it to its publisher (S10). The children learn of the death when a pipe loses its last writer, so the
+//! supervisor is one too.
 
 use std::fs;
 use std::os::fd::OwnedFd;
@@ -9,23 +10,14 @@ use std::os::fd::OwnedFd;
 use rustix::fs::{Mode, OFlags};
 
 #[derive(Debug, Default)]
-pub(crate) enum DeathPipe {
-    #[default]
-    Unneeded,
-    Wanted,
-    Held {
-        _write_end: OwnedFd,
-    },
+pub(crate) struct DeathPipe {
+    write_end: Option<OwnedFd>,
 }
 
 impl DeathPipe {
     /// The postmaster creates the pipe before it logs its start, which wakes the supervisor.
     pub(super) fn try_to_hold(&mut self, postmaster: i32) {
-        if matches!(self, Self::Wanted)
-            && let Some(write_end) = open(postmaster)
-        {
-            *self = Self::Held { _write_end: write_end };
-        }
+        self.write_end = self.write_end.take().or_else(|| open(postmaster));
     }
 }
 

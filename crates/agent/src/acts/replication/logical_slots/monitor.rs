@@ -1,4 +1,4 @@
-//! Looks after the logical slots and the subscriptions of the running server.
+//! Looks after the logical slots of the running server.
 //!
 //! This is no upkeep task, because it must go on during a long one, such as the creation of a database.
 
@@ -15,11 +15,9 @@ use postgres::replication::logical_slots::{SlotInventory, SlotSurvey};
 
 use super::{check_whether_rules_apply, rules_apply, survey_and_store, walsenders};
 use crate::acts::context::Context;
-use crate::acts::replication::subscriptions::make_all_synchronous;
 use crate::clock;
 
 const INTERVAL: Duration = Duration::from_millis(500);
-const SUBSCRIPTIONS_INTERVAL: Duration = Duration::from_secs(5);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REMINDER_PAUSE: Duration = Duration::from_secs(10);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
@@ -35,22 +33,7 @@ pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
         context.server.binaries()?;
     }
     tokio::spawn(run(Arc::clone(context)));
-    tokio::spawn(keep_subscriptions_synchronous(Arc::clone(context)));
     Ok(())
-}
-
-async fn keep_subscriptions_synchronous(context: Arc<Context>) {
-    loop {
-        tokio::time::sleep(SUBSCRIPTIONS_INTERVAL).await;
-        let facts = context.server.facts.get();
-        let serves = facts.primary_started.is_some() && facts.gate == Gate::Open && !facts.stopping;
-        if serves
-            && rules_apply(&context)
-            && let Err(error) = Box::pin(make_all_synchronous(&context)).await
-        {
-            tracing::warn!(error = format!("{error:#}"), "the subscriptions cannot be checked");
-        }
-    }
 }
 
 async fn run(context: Arc<Context>) {
