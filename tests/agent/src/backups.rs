@@ -27,7 +27,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 37] = [
+const TESTS: [(&str, Test); 38] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
@@ -57,6 +57,7 @@ const TESTS: [(&str, Test); 37] = [
     ("chain-before-import", |it| Box::pin(chain::backups_come_before_an_import(it))),
     ("chain-missing-module", |it| Box::pin(chain::missing_module_is_reported(it))),
     ("last-wal-at-deletion", |it| Box::pin(last_wal::is_not_left_to_a_deleted_standby(it))),
+    ("last-wal-of-a-busy-cluster", |it| Box::pin(last_wal::is_whole_after_a_busy_stop(it))),
     ("last-wal-before-first-check", |it| Box::pin(last_wal::reaches_an_unchecked_repository(it))),
     ("chain-doubts", |it| Box::pin(chain::doubts_are_not_none(it))),
     ("past-restore-before-failover", |it| Box::pin(past::restore_before_a_failover_is_backed_up(it))),
@@ -67,7 +68,7 @@ const TESTS: [(&str, Test); 37] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 20] = [
+const LONG: [&str; 21] = [
     "load-paced-checkpoints",
     "load-catch-up",
     "load-delta-repair",
@@ -86,6 +87,7 @@ const LONG: [&str; 20] = [
     "chain-doubts",
     "last-wal-at-deletion",
     "last-wal-before-first-check",
+    "last-wal-of-a-busy-cluster",
     "chain-missing-module",
     "store-without-tls",
 ];

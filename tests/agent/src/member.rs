@@ -17,6 +17,8 @@ use crate::objects::{CLUSTER, CLUSTER_UID, NAMESPACE};
 use crate::released_agent::{self, ReleasedAgent};
 use crate::{steps, under_test};
 
+const COMMIT_GUARD: &str = "commit_guard.so";
+
 pub struct LocalMember {
     pub name: String,
     pub address: Ipv4Addr,
@@ -42,7 +44,7 @@ impl LocalMember {
             fs::create_dir_all(directory.join(part)).unwrap();
         }
         fs::write(directory.join("kubeconfig"), kubeconfig(name, api)).unwrap();
-        fs::write(directory.join("commit_guard.so"), guard::LIBRARY).unwrap();
+        fs::write(directory.join(COMMIT_GUARD), guard::LIBRARY).unwrap();
         let layout =
             Layout::new(directory.join("volume")).with_socket(directory.join("run"), ports::POSTGRES);
         Self {
@@ -84,10 +86,20 @@ impl LocalMember {
             .get_or_init(|| ReleasedAgent::prepare(&self.directory, &self.name, &self.api).unwrap());
     }
 
-    /// Replaces the guard by a library that leaves commits alone, as under an agent of 0.2.0. Call it before a start.
+    /// From PostgreSQL's next start on, a cancel ends a commit's wait, as under an agent of 0.2.0.
     pub fn remove_commit_guard(&self) {
-        fs::copy(self.binaries.join("../lib/auto_explain.so"), self.directory.join("commit_guard.so"))
-            .unwrap();
+        self.preload(&fs::read(self.binaries.join("../lib/auto_explain.so")).unwrap());
+    }
+
+    pub fn install_commit_guard(&self) {
+        self.preload(guard::LIBRARY);
+    }
+
+    fn preload(&self, library: &[u8]) {
+        // A running server keeps the file that it has loaded.
+        let file = self.directory.join(COMMIT_GUARD);
+        fs::remove_file(&file).unwrap();
+        fs::write(file, library).unwrap();
     }
 
     pub fn has_new_image(&self) -> bool {
@@ -148,7 +160,7 @@ impl LocalMember {
             .env("MATRIARCH_TLS_DIR", self.tls())
             .env("MATRIARCH_SOCKET_DIR", self.layout.socket_directory())
             .env("MATRIARCH_PG_BIN", binaries)
-            .env("MATRIARCH_COMMIT_GUARD", self.directory.join("commit_guard.so"))
+            .env("MATRIARCH_COMMIT_GUARD", self.directory.join(COMMIT_GUARD))
             .env("MATRIARCH_PG_LISTEN", self.address.to_string())
             .env("MATRIARCH_LIVE_LISTEN", at(ports::LIVE))
             .env("MATRIARCH_HTTP_LISTEN", at(ports::HTTP))

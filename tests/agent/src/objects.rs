@@ -136,7 +136,7 @@ pub struct TestSettings<'a> {
     pub away: &'a [&'a str],
     /// How long a primary may be silent before its peers start an election.
     pub detection: Duration,
-    /// Whether writes wait when no standby can flush them.
+    /// Whether writes wait when no standby can flush them, also with two members. With more they do by default.
     pub block: bool,
     /// PostgreSQL's `shared_buffers`, as an example of a parameter that needs a restart.
     pub buffers: &'a str,
@@ -167,7 +167,7 @@ pub fn put_settings(
         "cluster": {"name": CLUSTER, "namespace": NAMESPACE, "uid": CLUSTER_UID, "identity": CLUSTER_UID},
         "members": plans,
         "handoverAway": settings.away,
-        "durability": {"whenShort": if settings.block { "block" } else { "continue" }},
+        "durability": {"whenShort": if settings.block || members.len() != 2 { "block" } else { "continue" }},
         "postgres": postgres,
         "init": {"sql": [{"configMap": {"name": INIT_SQL, "key": "once"}}]},
         "oldestAgent": api::AgentRevision::CURRENT,

@@ -16,6 +16,7 @@ use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
     logical_slots, major_upgrade, parameters, passwords, pools, proxy, slow, strangers, subscriptions,
+    waiting_commits,
 };
 
 /// A test runs its cluster in the loopback network `127.1.<NETWORK>.0/24`.
@@ -36,6 +37,7 @@ pub(crate) fn main() -> ExitCode {
         import::trials(),
         full_volumes::trials(),
         disks::trials(),
+        waiting_commits::trials(),
         rejoin::trials(),
         load::trials(),
         locked_catalog::trials(),

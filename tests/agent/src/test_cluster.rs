@@ -136,9 +136,18 @@ impl TestCluster {
         .await
     }
 
-    pub(crate) async fn start_both(&self) -> anyhow::Result<()> {
+    /// Returns when `pg-0` leads. Under `block`, it serves only once a standby has joined.
+    pub(crate) async fn start_first(&self) -> anyhow::Result<()> {
         self.member("pg-0").start();
-        self.wait_for_roles("the first leader", "pg-0", None).await?;
+        if self.settings().durability.when_short == api::WhenShort::Continue {
+            return self.wait_for_roles("the first leader", "pg-0", None).await;
+        }
+        until("the first leader", || self.record().and_then(|it| it.leader).map(drop).ok_or_else(String::new))
+            .await
+    }
+
+    pub(crate) async fn start_both(&self) -> anyhow::Result<()> {
+        self.start_first().await?;
         self.member("pg-1").start();
         self.wait_for_roles("its standby", "pg-0", Some("pg-1")).await
     }

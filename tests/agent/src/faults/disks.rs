@@ -42,8 +42,7 @@ fn on_three(name: &str, test: impl AsyncFnOnce(&TestCluster) -> Result<()> + Sen
     trial(&format!("disks::{name}"), async |binaries| {
         let cluster = TestCluster::with_members(NETWORK, binaries, 3).await;
         let run = async {
-            cluster.member("pg-0").start();
-            cluster.wait_for_roles("the first leader", "pg-0", None).await?;
+            cluster.start_first().await?;
             cluster.members[1..].iter().for_each(LocalMember::start);
             cluster.wait_for_two_voters().await?;
             wait_for_commits(&cluster).await?;

@@ -35,6 +35,7 @@ async fn report_despite_refusals(cluster: &TestCluster) -> Result<()> {
 }
 
 async fn lose_standby_without_free_slot(cluster: &TestCluster) -> Result<()> {
+    cluster.change_settings(&serde_json::json!({"durability": {"whenShort": "continue"}}));
     cluster.start_both().await?;
     let session = Session::open(&cluster.member("pg-0").layout, WAIT_TIMEOUT).await?;
     session.batch("take all slots", TAKE_ALL_SLOTS).await?;

@@ -9,6 +9,7 @@ use serde_json::json;
 
 use super::faults::BEGIN;
 use super::fixture::{REMOVE_NEWER_OPTIONS, UpgradingCluster, session};
+use crate::member::LocalMember;
 use crate::proxy::clients::{SqlClient, sqlstate};
 use crate::proxy::commits::wait_for_waits;
 use crate::proxy::fixture::{ProxiedCluster, eventually};
@@ -41,7 +42,10 @@ pub(super) fn in_flight() -> Trial {
 }
 
 async fn clients_get_the_true_outcome(upgrading: &UpgradingCluster, proxied: &ProxiedCluster) -> Result<()> {
+    // Only without the guard does the stop end a session between its commit and its answer every time.
+    proxied.members.iter().for_each(LocalMember::remove_commit_guard);
     upgrading.start().await?;
+    proxied.members.iter().for_each(LocalMember::install_commit_guard);
     let owner = SqlClient::connect(proxied.direct()?, "app").await?;
     owner.batch_execute(TABLES).await?;
     upgrading.execute(REMOVE_NEWER_OPTIONS).await?;

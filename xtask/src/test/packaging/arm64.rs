@@ -33,10 +33,11 @@ pub(super) fn run(cache: &Cache) -> Result<()> {
         "psql",
         "--username=postgres",
         "-Atc",
-        "SELECT version()",
+        "SELECT version(), current_setting('shared_preload_libraries')",
     ])?;
     println!("{}", version.trim());
     ensure!(version.contains("aarch64"), "the server is not for arm64");
+    ensure!(version.contains("commit_guard.so"), "the server has not loaded the commit guard");
     Ok(())
 }
 
