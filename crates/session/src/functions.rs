@@ -1,7 +1,8 @@
 //! Finds out what a statement can do through the functions and tables of its database.
 //!
 //! A function counts where something can call it: a statement that names it, a counted body, or an object that
-//! depends on it, such as a trigger, a default, a view or a policy. An unlogged table counts in the same way.
+//! depends on it, such as a trigger, a default, a view or a policy. An unlogged table counts in the same way, and so
+//! does the expression of such an object if it calls a built-in function like `set_config` itself.
 
 mod graph;
 mod scan;
@@ -43,7 +44,7 @@ pub struct Reach {
     pub deeds: Deeds,
     /// It leads to computed SQL.
     pub computes: bool,
-    /// A function with the weightiest of [`Deeds::STATE`].
+    /// A function, or the owner of a stored expression, with the weightiest of [`Deeds::STATE`].
     pub function: Option<Rc<str>>,
     pub unlogged_table: Option<Rc<str>>,
 }
@@ -152,8 +153,12 @@ impl Findings {
     }
 
     pub fn reach(&self, statement: &Statement) -> Reach {
+        self.reach_of(Use::all_in(statement))
+    }
+
+    pub(crate) fn reach_of(&self, uses: impl IntoIterator<Item = Use>) -> Reach {
         let mut reach = Reach::default();
-        Use::all_in(statement).filter_map(|used| self.reaches.get(&used)).for_each(|found| reach.add(found));
+        uses.into_iter().filter_map(|used| self.reaches.get(&used)).for_each(|found| reach.add(found));
         reach
     }
 

@@ -100,7 +100,9 @@ impl fmt::Display for Cause {
         match self {
             Self::Unknown | Self::Statement("") => Ok(()),
             Self::Statement(kind) => write!(f, " (after {kind})"),
-            Self::Function(name) => write!(f, " (after a statement that can call the function {name})"),
+            Self::Function(name) => {
+                write!(f, " (after a statement that can reach the function, relation or domain {name})")
+            }
         }
     }
 }

@@ -162,7 +162,7 @@ pub(crate) struct Request {
     /// A cancel request was sent to the server.
     pub was_cancelled: bool,
     pub commit: Commit,
-    /// Its commit does not wait for the standbys.
+    /// Its ticket shows that its commit does not wait for the standbys.
     pub is_unreplicated: bool,
     /// The request is a Query that runs in the extended protocol.
     pub is_converted: bool,
@@ -256,11 +256,12 @@ impl Request {
         }
     }
 
-    /// Notes that `statement` is sent for execution. `status` is the one at the request's start.
-    pub(crate) fn add(&mut self, statement: &Statement, status: Status, rules: Rules) {
+    /// Notes that `statement` is sent for execution. `kind` counts instead of its own, and `status` is the one at
+    /// the request's start.
+    pub(crate) fn add(&mut self, statement: &Statement, kind: Kind, status: Status, rules: Rules) {
         if statement.kind == Kind::Opaque && statement.starts_with_begin && !statement.may_end_block {
             // The rest of the string runs inside the block, where it cannot commit.
-            self.add(&Statement::plain(Kind::Begin), status, rules);
+            self.add(&Statement::plain(Kind::Begin), Kind::Begin, status, rules);
         }
         let has_work = self.effects.statements > 0 || status == Status::InBlock;
         if statement.kind == Kind::Commit && has_work {
@@ -268,9 +269,9 @@ impl Request {
         }
         let effects = &mut self.effects;
         let is_first_begin = statement.kind == Kind::Begin && !has_work;
-        effects.does_more_than_read |= statement.kind != Kind::Read && !is_first_begin;
+        effects.does_more_than_read |= kind != Kind::Read && !is_first_begin;
         effects.statements += 1;
-        match statement.kind {
+        match kind {
             Kind::Control | Kind::RollbackTo => {}
             Kind::Begin => (effects.begins, effects.in_block, effects.commits_at_end) = (true, true, false),
             Kind::Rollback => (effects.in_block, effects.commits_at_end) = (false, false),

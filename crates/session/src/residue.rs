@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::{Rc, Weak};
 
+use crate::database::{Database, ScanNumber};
+use crate::deeds::Deeds;
 use crate::prepared::{Columns, Parsed, SharedName};
 use crate::sql::Name;
 use crate::ticket_query::TicketQuery;
@@ -27,6 +29,8 @@ pub struct Residue {
     /// A reset or a restore has failed on it.
     pub(crate) is_broken: bool,
     pub(crate) has_failed_scan: bool,
+    /// The last scan that [`Self::review_findings`] has seen.
+    pub(crate) reviewed: ScanNumber,
     pub(crate) ticket_query: TicketQuery,
     /// The statements that all sessions share.
     pub(crate) statements: BTreeMap<SharedName, Shared>,
@@ -80,6 +84,16 @@ impl Residue {
             .as_ref()
             .map(Rc::as_ptr)
             .is_some_and(|ours| wish.last_write.as_ref().map(Rc::as_ptr) != Some(ours))
+    }
+
+    /// Earlier reads count as another session's write, if a scan has found since that something can set state.
+    pub(crate) fn review_findings(&mut self, database: &Database) {
+        let seen = std::mem::replace(&mut self.reviewed, database.last_finished_scan());
+        let surprises =
+            if self.was_used && seen != self.reviewed { database.surprises_since(seen) } else { &[] };
+        if surprises.iter().any(|surprise| surprise.reach.deeds.has(Deeds::STATE)) {
+            self.state.last_write = Some(Rc::new(()));
+        }
     }
 
     /// Forgets the statements that a census did not find, for example because a function removed them.

@@ -22,6 +22,12 @@ pub enum Rule {
     RunAgainOnce,
     /// A read runs again as `READ ONLY`, because a view can write.
     ReadOnlyAgain,
+    /// If it does not run again, or fails then, its outcome is unknown.
+    UnrepeatedReadIsUnknown,
+    /// It does not run again if a scan has found out meanwhile that it can write or notify.
+    LateFindingStopsRepeat,
+    /// A read that is known to reach a write or a notification counts as a write.
+    WritingReadIsWrite,
     /// A lost transaction block becomes a failed one on the new server.
     LostBlockFails,
     /// A statement in a lost block gets 40001, even a `COMMIT`.
@@ -92,14 +98,16 @@ pub enum Rule {
     NotAgainWithDblink,
     /// A commit point that was sent counts as committed only by a verdict.
     AskForVerdict,
-    /// A commit that has stopped waiting for its standbys needs a verdict too.
-    WarningNeedsVerdict,
+    /// A commit that has stopped waiting for its standbys needs a verdict too, or has an unknown outcome.
+    WarningIsNoSuccess,
     /// A request that goes on behind its commit point has an unknown outcome.
     NothingBehindCommit,
     /// A commit of writes whose ticket has no id has an unknown outcome.
     WriteWithoutIdIsUnknown,
     /// The writes in the earlier requests of its block count too.
     RememberBlockWrites,
+    /// Any other commit without an id succeeds only if its run has ended.
+    NoIdAwaitsEndOfRun,
     /// A proof needs the terms from the ticket's on.
     HistoryReachesTicket,
     /// After a promotion, a commit is the ticket's only if the timeline has forked above the ticket.
@@ -122,6 +130,8 @@ pub enum Rule {
     LostCommitsEnd,
     /// A planned stop carries a block only if the proxy has seen nothing but reads in it.
     SuspendOnlyReads,
+    /// Such a block goes on only after a later scan, because a new view may have sent a notification.
+    ScanBeforeResume,
 }
 
 /// Which rules hold: all of them, unless a simulator switched some off.

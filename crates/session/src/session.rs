@@ -38,6 +38,7 @@ use loss::Loss;
 use lost_data::Exposure;
 use pooling::Loan;
 use reach::{DueScan, RecentUses};
+use reading_block::BlockReads;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Config {
@@ -134,6 +135,7 @@ pub struct Session {
     must_reopen_block: bool,
     /// When the block's last request ended, if it has only read.
     reading_since: Option<Duration>,
+    block_reads: BlockReads,
     /// See [`Self::transaction_writes`]. It means nothing outside a block.
     block_has_write: bool,
     /// The status may show a transaction that the next Sync commits.
@@ -198,6 +200,7 @@ impl Session {
             server_tail: Tail::default(),
             held_since: None,
             reading_since: None,
+            block_reads: BlockReads::default(),
             last_statement: None,
             has_written: false,
             uses: RecentUses::default(),
@@ -359,7 +362,7 @@ impl Session {
         self.release_if_free(step);
         if self.hold_deadline().is_some_and(|deadline| step.now >= deadline) {
             let failure = match &self.link {
-                Link::Lost(loss) if loss.awaits_verdict() => Failure::OutcomeUnknown,
+                Link::Lost(loss) if loss.is_in_doubt() => Failure::OutcomeUnknown,
                 _ if self.awaits_pool() => Failure::PoolExhausted,
                 _ => Failure::NoPrimary,
             };
@@ -392,6 +395,7 @@ impl Session {
             self.ending = Some(obstacle.clone());
         }
         if !self.is_closed() && !self.is_inside_answer() {
+            let failure = if self.is_repeating_read() { &Failure::OutcomeUnknown } else { failure };
             failure.send(Severity::Fatal, step.output);
         }
         self.close(step);

@@ -152,7 +152,8 @@ impl Statement {
     pub(crate) fn deeds(&self) -> Deeds {
         self.usage.deeds
             | Deeds::WRITES.only_if(matches!(self.kind, Kind::Write | Kind::Opaque))
-            | Deeds::DEFINES.only_if(self.may_define)
+            | Deeds::DEFINES
+                .only_if(self.may_define || self.usage.changes_schema && self.usage.has_watched_call)
             | Deeds::DIRTIES.only_if(self.dirties)
             | Deeds::HIDES_SETTING.only_if(self.hides_setting)
             | Deeds::LOADS.only_if(self.loads)

@@ -17,6 +17,7 @@ mod reads;
 mod stale_sessions;
 mod subscriber;
 mod switchover;
+mod views;
 pub(crate) mod with_proxy;
 
 use futures::future::LocalBoxFuture;
@@ -37,6 +38,7 @@ const TESTS: &[(&str, Test)] = &[
     ("commits", |it| Box::pin(commits::a_commit_outlives_its_primary(it))),
     ("lost-blocks", |it| Box::pin(lost_blocks::no_commit_succeeds_after_an_ignored_error(it))),
     ("lost-data", |it| Box::pin(lost_data::unlogged_rows_and_unreplicated_commits(it))),
+    ("views", |it| Box::pin(views::their_effects_are_neither_lost_nor_shared(it))),
     ("pooled-logins", |it| Box::pin(pooled_rights::a_new_login_sees_every_change(it))),
     ("pooled-functions", |it| {
         Box::pin(pooled_rights::a_new_function_is_found_before_its_connection_is_shared(it))

@@ -9,8 +9,8 @@ mod statements;
 use std::collections::BTreeMap;
 
 pub use internal::Internal;
-pub use state::{Durability, Migration, Store};
-use state::{NOTIFICATION, Portal, Prepared, Transaction, Undoable};
+pub use state::{Durability, Migration, Store, VIEWS_NOTIFICATION};
+use state::{Portal, Prepared, Transaction, Undoable};
 
 use crate::protocol::Message;
 use crate::sql::{self, Sql};
@@ -408,15 +408,15 @@ impl Backend {
                 self.answers.push(fields.text("Mcanceling wait").text("RSyncRepWaitForLSN").text(""));
                 self.flush = true;
             }
-        } else if self.now.notify {
+        } else if self.now.notify.is_some() {
             // `NOTIFY` takes its id only in the commit.
             let xid = store.log.assign_xid();
             store.log.commit(xid);
         }
         store.ledger.append(&mut self.now.rows);
-        store.ledger.extend(self.now.notify.then_some(NOTIFICATION));
+        store.ledger.extend(self.now.notify);
         self.listening = self.now.listen.take().unwrap_or(self.listening);
-        self.notified |= std::mem::take(&mut self.now.notify) && self.listening;
+        self.notified |= self.now.notify.take().is_some() && self.listening;
         self.now.local_settings.clear();
         self.now.read_only = false;
         self.transaction = None;

@@ -47,6 +47,12 @@ impl Plan {
             } else if dice.one_in(3) {
                 faults.extend((1..=1 + dice.below(2)).map(|connection| later_fault(connection, &mut dice)));
             }
+            // Ten seeds in a row have each kind of workload once.
+            let has_guard = seed % 20 < 10;
+            for fault in faults.iter_mut().filter(|fault| has_guard && fault.mishap == Mishap::CancelledWait)
+            {
+                fault.mishap = Mishap::GuardedWait;
+            }
             plan.faults.push(faults);
         }
         plan

@@ -30,6 +30,9 @@ pub enum Mishap {
     DoubleCrash,
     /// The next commit stops waiting for its standbys. It may then be lost in a crash.
     CancelledWait,
+    /// On a member with the commit guard, the next commit goes on waiting although it is cancelled or terminated.
+    /// It ends when a standby answers, or is lost in a crash.
+    GuardedWait,
     /// `pg_terminate_backend`: a FATAL error while the run goes on.
     Terminate,
     /// The connection closes while the run goes on.
@@ -50,7 +53,7 @@ pub enum Mishap {
 }
 
 impl Mishap {
-    /// The frequent ones are named more than once.
+    /// The frequent ones are named more than once. Some workloads have [`Self::GuardedWait`] for [`Self::CancelledWait`].
     pub const WEIGHTED: [Self; 28] = [
         Self::Crash,
         Self::Crash,

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use anyhow::{Result, bail, ensure};
 
-use crate::backend::{Backend, Store};
+use crate::backend::{Backend, Store, VIEWS_NOTIFICATION};
 use crate::client::{Act, Client};
 use crate::protocol::{Message, list};
 use crate::sql::Sql;
@@ -17,6 +17,7 @@ use crate::table::{CLOSED, Names, Outcomes, names_nothing};
 const SURVIVABLE: [&str; 2] = ["40001", "57014"];
 
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Evidence<'a> {
     pub client: &'a Client,
     pub store_at_start: Store,
@@ -25,6 +26,11 @@ pub struct Evidence<'a> {
     pub allowed: &'a Outcomes,
     /// The answers, counted from 1, between the verdict that a commit has succeeded and the next connection.
     pub answered_by_verdict: &'a [usize],
+    /// A server has got the last request, which is a read outside a block or a commit without an id. Then 08007 may
+    /// stand for any other error, because a view may have done more than the proxy knows.
+    pub is_in_doubt: bool,
+    /// A run has ended on which the proxy did not know the views.
+    pub has_lost_unknown_views: bool,
     /// Whether the proxy has closed the session.
     pub is_closed: bool,
     /// Nothing has happened, so even notices and reported parameters must be the same.
@@ -271,8 +277,11 @@ fn judge_ending(
         bail!("a direct connection answers {}\nbut the client got {}", list(expected), list(rest));
     }
     let ending = rest.iter().find_map(Message::sqlstate).unwrap_or(CLOSED);
-    let is_allowed =
-        evidence.allowed.contains(ending) || (uses_unknown_name && ["08007", "57P01"].contains(&ending));
+    let may_fail = evidence.allowed.iter().any(|other| !["40001", CLOSED].contains(other))
+        || !evidence.is_exact && expected.iter().any(|answer| answer.tag == b'E');
+    let is_allowed = evidence.allowed.contains(ending)
+        || (uses_unknown_name && ["08007", "57P01"].contains(&ending))
+        || (ending == "08007" && evidence.is_in_doubt && may_fail);
     ensure!(is_allowed, "the session ended with {ending}, allowed: {:?}", evidence.allowed);
     ensure!(
         ending == CLOSED || rest.last().is_some_and(Message::is_fatal),
@@ -285,15 +294,22 @@ fn judge_ending(
 fn judge_ledger(evidence: &Evidence<'_>, possible: &[u32], acknowledged: usize, ending: &str) -> Result<()> {
     let Some(ledger) = evidence.ledger else { return Ok(()) };
     let known = &possible[..acknowledged];
+    // The end of a run disconnects its listeners, so nobody can tell that such a commit was lost with it.
+    let may_be_lost = evidence.has_lost_unknown_views.then_some(VIEWS_NOTIFICATION);
+    let lasting = |entries: &[u32]| -> Vec<u32> {
+        entries.iter().copied().filter(|entry| Some(*entry) != may_be_lost).collect()
+    };
+    let is_part_of = |whole: &[u32]| {
+        let (part, rest) = (lasting(ledger), lasting(whole));
+        rest.starts_with(&part) && ledger.len() - part.len() <= whole.len() - rest.len()
+    };
     ensure!(
-        ledger.starts_with(known),
+        lasting(ledger).starts_with(&lasting(known)),
         "the client was told of the commits {known:?}, but {ledger:?} have survived"
     );
-    ensure!(possible.starts_with(ledger), "{ledger:?} have committed, but the client sent only {possible:?}");
-    // The proxy cannot know that a read writes through a view, unless it runs that read again.
-    let is_only_the_view = ledger[acknowledged..].iter().all(|row| *row == 0);
+    ensure!(is_part_of(possible), "{ledger:?} have committed, but the client sent only {possible:?}");
     ensure!(
-        is_only_the_view || ["08007", CLOSED].contains(&ending),
+        is_part_of(known) || ["08007", CLOSED].contains(&ending),
         "{ledger:?} have committed, but the client knows only of {known:?} and got {ending}"
     );
     Ok(())

@@ -23,6 +23,9 @@ rules![
     NoAnswerTwice,
     RunAgainOnce,
     ReadOnlyAgain,
+    UnrepeatedReadIsUnknown,
+    LateFindingStopsRepeat,
+    WritingReadIsWrite,
     LostBlockFails,
     ReportLostBlock,
     BlockStaysLost,
@@ -58,10 +61,11 @@ rules![
     LimitClientBytes,
     NotAgainWithDblink,
     AskForVerdict,
-    WarningNeedsVerdict,
+    WarningIsNoSuccess,
     NothingBehindCommit,
     WriteWithoutIdIsUnknown,
     RememberBlockWrites,
+    NoIdAwaitsEndOfRun,
     HistoryReachesTicket,
     ForkAboveTicket,
     IdBeforePromotion,
@@ -72,7 +76,8 @@ rules![
     HideUnnamed,
     UnloggedEnds,
     LostCommitsEnd,
-    SuspendOnlyReads
+    SuspendOnlyReads,
+    ScanBeforeResume
 ];
 
 pub fn without(name: &str) -> Result<Rules> {
@@ -83,7 +88,10 @@ pub fn without(name: &str) -> Result<Rules> {
 /// A seed that is tried first, for the rules that few workloads need. It only saves time.
 fn promising_seed(rule: Rule) -> Option<u64> {
     match rule {
-        Rule::ReadOnlyAgain => Some(15),
+        Rule::ReadOnlyAgain | Rule::WarningIsNoSuccess => Some(15),
+        Rule::UnrepeatedReadIsUnknown | Rule::LateFindingStopsRepeat => Some(3),
+        Rule::NoIdAwaitsEndOfRun => Some(23),
+        Rule::WritingReadIsWrite => Some(34),
         Rule::UnknownStateEnds => Some(10),
         Rule::RestoreRole => Some(38),
         Rule::ReadBack => Some(20),
@@ -101,6 +109,7 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::WriteWithoutIdIsUnknown | Rule::RememberBlockWrites => Some(9),
         Rule::ResetPooled => Some(FIRST_POOLED_SEED + 2),
         Rule::KeepPinned => Some(FIRST_POOLED_SEED + 3),
+        Rule::ScanBeforeResume => Some(FIRST_POOLED_SEED + 13),
         Rule::HideUnnamed => Some(FIRST_POOLED_SEED + 5),
         _ => None,
     }

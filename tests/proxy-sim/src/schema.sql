@@ -4,6 +4,8 @@ CREATE TABLE deferred (n int UNIQUE DEFERRABLE INITIALLY DEFERRED);
 CREATE TABLE shape AS SELECT 1 AS a;
 CREATE FUNCTION note_visit() RETURNS int LANGUAGE sql AS 'INSERT INTO ledger VALUES (0) RETURNING n';
 CREATE VIEW writing_view AS SELECT note_visit();
+CREATE VIEW notifying_view AS SELECT pg_notify('news', '')::text;
+CREATE VIEW setting_view AS SELECT set_config('app.entered', 'viewed', false);
 CREATE VIEW state AS SELECT concat_ws('|',
   current_setting('work_mem'),
   current_setting('application_name'),

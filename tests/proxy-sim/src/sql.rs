@@ -9,6 +9,9 @@ pub const PROBE: &str = "TABLE state";
 pub const COUNT: &str = "SELECT count(*) FROM ledger";
 /// A read for the lexer, which adds 0 to the ledger.
 pub const WRITING_VIEW: &str = "TABLE writing_view";
+/// Two more such reads. Their views call `pg_notify` and `set_config` themselves.
+pub const NOTIFYING_VIEW: &str = "TABLE notifying_view";
+pub const SETTING_VIEW: &str = "TABLE setting_view";
 /// Its result gains a column by [`crate::backend::Migration::AddColumn`].
 pub const SHAPE: &str = "SELECT * FROM shape";
 pub const ECHO: &str = "SELECT $1::text";
@@ -68,6 +71,8 @@ pub enum Sql {
     Count,
     Shape,
     WritingView,
+    NotifyingView,
+    SettingView,
     DivideByZero,
     /// `None` is the parameter `$1`.
     Insert {
@@ -165,6 +170,8 @@ impl Sql {
             PROBE => Self::Probe,
             COUNT => Self::Count,
             WRITING_VIEW => Self::WritingView,
+            NOTIFYING_VIEW => Self::NotifyingView,
+            SETTING_VIEW => Self::SettingView,
             SHAPE => Self::Shape,
             ECHO => Self::Echo,
             DIVIDE_BY_ZERO => Self::DivideByZero,
@@ -256,6 +263,8 @@ impl Sql {
             | Self::Count
             | Self::Shape
             | Self::WritingView
+            | Self::NotifyingView
+            | Self::SettingView
             | Self::DivideByZero => Class::Read,
             Self::Insert { .. }
             | Self::DeferredViolation
@@ -281,6 +290,11 @@ impl Sql {
         }
     }
 
+    /// Whether it is a read that does more, which only a scan can tell.
+    pub fn is_view_with_effect(&self) -> bool {
+        matches!(self, Self::WritingView | Self::NotifyingView | Self::SettingView)
+    }
+
     /// Whether it may run in a failed transaction block.
     pub fn leaves_failure(&self) -> bool {
         matches!(self, Self::Commit { .. } | Self::Rollback | Self::RollbackTo)
@@ -295,6 +309,7 @@ impl Sql {
         match self {
             // After the last two, only a census tells whether others are left.
             Self::SetConfig { .. }
+            | Self::SettingView
             | Self::Execute(_)
             | Self::Lock
             | Self::Unlock

@@ -68,7 +68,12 @@ struct Request {
     has_asked_for_ticket: bool,
     /// A commit point was sent behind its ticket.
     has_ticketed_commit: bool,
+    /// This connection or an earlier one has got a read outside a block.
+    reads_outside_block: bool,
+    /// Its view does more, unknown to the proxy.
     view_may_commit: bool,
+    /// Its commit has no id, and an earlier connection has got it.
+    awaits_end_of_run: bool,
     sets: bool,
     writes: bool,
     is_answered: bool,
@@ -115,6 +120,7 @@ pub struct Observer {
     pinned: bool,
     unknown: bool,
     wrote: bool,
+    has_read_unknown_view: bool,
 }
 
 /// What else is known when a connection ends.
@@ -144,13 +150,18 @@ impl Observer {
         self.request.writes
     }
 
-    pub fn has_ticketed_commit(&self) -> bool {
-        self.request.has_ticketed_commit && !self.request.may_commit
+    /// Whether a server has got a read that the client still waits for. For all that the proxy knows, it has
+    /// committed through a view.
+    pub fn has_read_outside_block(&self) -> bool {
+        self.request.reads_outside_block
     }
 
-    /// Whether a read may have committed through a view, which the proxy cannot know.
-    pub fn may_have_written_unseen(&self) -> bool {
-        self.request.view_may_commit
+    pub fn has_read_unknown_view(&self) -> bool {
+        self.has_read_unknown_view
+    }
+
+    pub fn awaits_end_of_run(&self) -> bool {
+        self.request.awaits_end_of_run
     }
 
     /// The acts of the oldest request, as far as the client has sent it.
@@ -185,6 +196,7 @@ impl Observer {
         acts: &[Act],
         has_function: bool,
         resolves_commits: bool,
+        knows_views: bool,
     ) -> Option<u8> {
         self.request.follow_commit(message);
         if !matches!(message.tag, b'E' | b'Q') {
@@ -216,7 +228,12 @@ impl Observer {
         request.statements += statements.len().max(1);
         request.sent_until = index + 1;
         for sql in statements {
-            let class = if is_opaque_string { Class::Opaque } else { sql.class() };
+            let class = match sql.class() {
+                _ if is_opaque_string => Class::Opaque,
+                _ if sql.is_view_with_effect() && knows_views => Class::Write,
+                class => class,
+            };
+            let is_unknown_view = sql.is_view_with_effect() && class == Class::Read;
             let has_no_work = (self.block_has_failed || !self.in_block)
                 && request.statements == 1
                 && class == Class::Control;
@@ -231,13 +248,16 @@ impl Observer {
             }
             request.may_commit |= request.commits_at_end && *sql == Sql::DiscardAll;
             request.commits_at_end &= !sql.begins_or_ends_block() || *sql == Sql::RollbackTo;
-            request.view_may_commit |= *sql == Sql::WritingView && !request.in_block;
+            request.reads_outside_block |= class == Class::Read && !request.in_block;
+            request.view_may_commit |= is_unknown_view && !request.in_block;
+            // A scan on a later run may have found it.
+            self.has_read_unknown_view |= is_unknown_view && *sql != Sql::WritingView;
             request.sets |= sql.dirties(true);
             self.dirty |= class == Class::Opaque
                 || sql.dirties(request.in_block)
                 || (class == Class::Write && has_function);
             self.unknown |= matches!(sql, Sql::Load | Sql::SetConfig { computed: true, .. });
-            self.wrote |= class >= Class::Write;
+            self.wrote |= class >= Class::Write || *sql == Sql::SettingView;
             request.writes |= class >= Class::Write;
             match sql {
                 Sql::Begin { .. } => (request.in_block, request.begins) = (true, true),
@@ -306,10 +326,17 @@ impl Observer {
         self.block_was_lost = self.in_block;
         let request = &mut self.request;
         request.is_cut_off = true;
+        request.awaits_end_of_run = request.has_ticketed_commit && circumstances.ticket_lacks_id;
         if !request.is_answered {
             let is_repeated = request.is_repeated || request.statements > 0;
-            *request =
-                Request { is_repeated, view_may_commit: request.view_may_commit, ..Request::default() };
+            let Request { reads_outside_block, view_may_commit, awaits_end_of_run, .. } = *request;
+            *request = Request {
+                is_repeated,
+                reads_outside_block,
+                view_may_commit,
+                awaits_end_of_run,
+                ..Request::default()
+            };
         }
         outcomes
     }
@@ -341,7 +368,11 @@ impl Observer {
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);
         allow("08006", circumstances.run_goes_on || (cannot_repeat && !stays_in_block));
         let commits = request.has_ticketed_commit || request.has_asked_for_ticket || request.commits_at_end;
-        let may_notify = circumstances.ticket_lacks_id && (request.writes || self.block_has_write);
+        let may_notify = circumstances.ticket_lacks_id
+            && (request.writes
+                || self.block_has_write
+                || self.has_read_unknown_view
+                || circumstances.run_goes_on);
         allow(
             "08007",
             request.view_may_commit || (request.has_ticketed_commit && (self.dirty || may_notify)),

@@ -46,6 +46,8 @@ pub struct Workload {
     pub durability: Durability,
     /// See [`crate::backend::Store::logs_late`].
     pub logs_late: bool,
+    /// See [`crate::backend::Store::hides_views`].
+    pub hides_views: bool,
     pub steps: Vec<Step>,
     /// Another session of the same database, which only reads. It may take the scans.
     pub neighbour: Vec<Step>,
@@ -75,7 +77,7 @@ impl Workload {
         let visit = |pause| [Step::query("SELECT 7"), Step::Pause(Duration::from_millis(pause))];
         let neighbour =
             if writer.dice.one_in(4) { [50, 900, 61_000, 0].map(visit).concat() } else { Vec::new() };
-        let has_dblink = neighbour.is_empty() && writer.dice.one_in(5);
+        let has_dblink = neighbour.is_empty() && writer.dice.one_in(5) && seed % 10 != 3;
         let omits_tickets = writer.dice.one_in(5);
         if writer.dice.one_in(8) {
             let texts = ["BEGIN", &sql::insert(901), "COMMIT", "SELECT 7"];
@@ -89,6 +91,12 @@ impl Workload {
             writer.resting_blocks();
         } else if seed % 10 == 9 {
             writer.notifications();
+        } else if seed % 10 == 3 {
+            writer.read_alone_and_in_block(sql::NOTIFYING_VIEW);
+        } else if seed % 10 == 4 {
+            for view in [sql::NOTIFYING_VIEW, sql::WRITING_VIEW, sql::SETTING_VIEW] {
+                writer.read_alone_and_in_block(view);
+            }
         }
         let durability = match seed % 10 {
             1 => Durability::Unlogged,
@@ -105,9 +113,18 @@ impl Workload {
             is_pooled,
             durability,
             logs_late: seed % 10 == 5,
+            hides_views: ![1, 2, 4].contains(&(seed % 10)),
             steps: writer.steps,
             neighbour,
         }
+    }
+
+    pub fn mentions(&self, text: &str) -> bool {
+        let has_text =
+            |message: &Message| message.body.windows(text.len()).any(|part| part == text.as_bytes());
+        self.steps
+            .iter()
+            .any(|step| matches!(step, Step::Send { messages, .. } if messages.iter().any(has_text)))
     }
 
     pub fn resolves_commits(&self) -> bool {

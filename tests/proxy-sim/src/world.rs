@@ -146,6 +146,7 @@ impl<'a> World<'a> {
             store: Store {
                 has_function: workload.has_function,
                 has_dblink: workload.has_dblink,
+                hides_views: workload.hides_views,
                 durability: workload.durability,
                 logs_late: workload.logs_late,
                 ..Store::default()
@@ -253,7 +254,9 @@ impl<'a> World<'a> {
                     && connection.is_none_or(|connection| connection.to_server.len() < BUFFER)
             }
             Move::ServerReads => connection.is_some_and(|connection| {
-                connection.health == Health::Alive && !connection.to_server.is_empty()
+                connection.health == Health::Alive
+                    && !connection.to_server.is_empty()
+                    && !connection.is_waiting()
             }),
             Move::ProxyReadsServer => {
                 may_read
@@ -310,7 +313,9 @@ impl<'a> World<'a> {
                 if let Some(confusion) = &connection.backend.confusion {
                     bail!("the model of PostgreSQL does not understand: {confusion}");
                 }
-                if cancels_wait && !connection.backend.cancels_wait {
+                if connection.is_waiting() {
+                    self.follow_guarded_wait();
+                } else if cancels_wait && !connection.backend.cancels_wait {
                     self.follow_cancelled_wait();
                 }
             }
@@ -374,6 +379,7 @@ impl<'a> World<'a> {
             has_function: self.store.has_function,
             function_may_appear: self.function_may_appear,
             has_dblink: self.store.has_dblink,
+            knows_views: !self.store.hides_views,
             resolves_commits: self.case.workload.resolves_commits(),
         };
         let transcript = &mut self.transcript;
@@ -424,6 +430,9 @@ impl<'a> World<'a> {
                 ledger: (index == MAIN).then_some(&self.store.ledger[..]),
                 allowed: &seat.allowed,
                 answered_by_verdict: &seat.answered_by_verdict,
+                is_in_doubt: seat.observer.has_read_outside_block() || seat.observer.awaits_end_of_run(),
+                has_lost_unknown_views: seat.observer.has_read_unknown_view()
+                    && (self.cluster.run > 1 || self.cluster.is_down),
                 is_closed: seat.is_closed,
                 is_exact: self.case.faults.is_empty(),
             })

@@ -3,9 +3,10 @@
 
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use proxy_sim::backend::{Durability, Migration};
+use proxy_sim::backend::{Durability, Migration, VIEWS_NOTIFICATION};
 use proxy_sim::belief::CarelessBlock;
 use proxy_sim::client::Step;
 use proxy_sim::fault::{Fault, Mishap, Trigger};
@@ -38,6 +39,7 @@ struct Story {
     mishaps: Vec<Mishap>,
     after: Vec<Step>,
     omits_tickets: bool,
+    hides_views: bool,
 }
 
 fn queries(texts: &[&str]) -> Vec<Step> {
@@ -51,6 +53,7 @@ fn story(before: &[&str], moment: Moment, after: &[&str]) -> Story {
         mishaps: vec![Mishap::Crash],
         after: queries(after),
         omits_tickets: false,
+        hides_views: false,
     }
 }
 
@@ -68,12 +71,20 @@ impl Story {
         Self { omits_tickets: true, ..self }
     }
 
+    fn with_new_views(self) -> Self {
+        Self { hides_views: true, ..self }
+    }
+
     /// Checks the proxy's errors and the committed rows, in several orders of events.
     #[track_caller]
     fn expect(&self, errors: &[&str], ledger: &[u32]) -> Outcome {
         let pause = Step::Pause(Duration::from_millis(500));
-        let mut workload =
-            Workload { steps: self.before.clone(), omits_tickets: self.omits_tickets, ..Workload::default() };
+        let mut workload = Workload {
+            steps: self.before.clone(),
+            omits_tickets: self.omits_tickets,
+            hides_views: self.hides_views,
+            ..Workload::default()
+        };
         let prefix =
             Case { workload: &workload, faults: Vec::new(), seed: 0, rules: Rules::default() }.run().unwrap();
         let (sent, received): (usize, usize) =
@@ -168,13 +179,96 @@ fn a_read_in_flight_runs_again_once() {
     let outcome = story(&[], ANSWERING, &["SELECT 7"]).expect_carried(&[], &[]);
     assert!(outcome.occurrences.contains(&Occurrence::RanAgain));
     Story { after: vec![extended("SELECT 7")], ..story(&[], ANSWERING, &[]) }.expect_carried(&[], &[]);
-    story(&[], ANSWERING, &["SELECT 7"]).with(&[Mishap::Crash, Mishap::Crash]).expect(&["08006"], &[]);
+    story(&[], ANSWERING, &["SELECT 7"]).with(&[Mishap::Crash, Mishap::Crash]).expect(&["08007"], &[]);
 }
 
 #[test]
-fn a_read_whose_view_has_written_gets_08007() {
-    story(&[], ANSWERING, &[sql::WRITING_VIEW]).expect(&["08007"], &[0]);
-    Story { after: vec![extended(sql::WRITING_VIEW)], ..story(&[], ANSWERING, &[]) }.expect(&["08007"], &[0]);
+fn a_read_whose_new_view_has_written_or_notified_gets_08007() {
+    for (view, entry) in [(sql::WRITING_VIEW, 0), (sql::NOTIFYING_VIEW, VIEWS_NOTIFICATION)] {
+        for read in [Step::query(view), extended(view)] {
+            for mishap in [
+                Mishap::Crash,
+                Mishap::Reset,
+                Mishap::NoLeader,
+                Mishap::RefusedLogin,
+                Mishap::CancelWhileHeld,
+            ] {
+                let story = Story { after: vec![read.clone()], ..story(&[], ANSWERING, &[]) };
+                story.with_new_views().with(&[mishap]).expect(&["08007"], &[entry]);
+            }
+        }
+    }
+    story(&["LISTEN news"], ANSWERING, &[sql::WRITING_VIEW]).with_new_views().expect(&["08007"], &[0]);
+}
+
+#[test]
+fn a_read_of_a_view_that_is_known_to_write_or_notify_is_a_write() {
+    for moment in [Moment::Sending, ANSWERING, Moment::Committing, Moment::Committed] {
+        story(&[], moment, &[sql::WRITING_VIEW, "SELECT 7"]).expect_carried(&[], &[0]);
+    }
+    story(&[], ANSWERING, &[sql::NOTIFYING_VIEW]).expect_carried(&[], &[VIEWS_NOTIFICATION]);
+    story(&[], Moment::Committed, &[sql::NOTIFYING_VIEW]).expect(&["08007"], &[VIEWS_NOTIFICATION]);
+    story(&["BEGIN", sql::NOTIFYING_VIEW], Moment::Committing, &["COMMIT"]).expect(&["08007"], &[]);
+}
+
+#[test]
+fn the_setting_of_a_view_is_carried() {
+    let outcome = story(&[sql::SETTING_VIEW], Moment::Idle, &[PROBE]).expect_carried(&[], &[]);
+    assert!(last_row(&outcome).contains("|viewed|"));
+}
+
+#[test]
+fn a_commit_without_an_id_succeeds_only_if_its_run_has_ended() {
+    story(&["BEGIN", sql::COUNT], Moment::Committing, &["COMMIT", "SELECT 7"]).expect_carried(&[], &[]);
+    for mishap in [Mishap::Reset, Mishap::NoLeader] {
+        let commit = story(&["BEGIN", sql::NOTIFYING_VIEW], Moment::Committing, &["COMMIT"]);
+        commit.with_new_views().with(&[mishap]).expect(&["08007"], &[]);
+    }
+}
+
+#[test]
+fn a_planned_stop_carries_no_block_whose_new_view_has_notified() {
+    for mishap in [Mishap::Switchover, Mishap::FailedStop] {
+        for (read, errors) in [(sql::COUNT, &[][..]), (sql::NOTIFYING_VIEW, &["40001"])] {
+            let after = vec![Step::Pause(Duration::from_secs(1)), Step::query("COMMIT")];
+            let block = Story { after, ..story(&["BEGIN", read], Moment::Idle, &[]) };
+            block.with_new_views().with(&[mishap]).expect(errors, &[]);
+        }
+    }
+}
+
+/// The ends that a commit's wait comes to in several worlds: the proxy's errors, and whether the row has survived.
+fn ends_of_wait(text: &str, omits_tickets: bool, mishap: Mishap) -> BTreeSet<(String, bool)> {
+    let workload =
+        Workload { steps: queries(&[text]), omits_tickets, hides_views: true, ..Workload::default() };
+    let end = |seed| {
+        let faults = vec![Fault { connection: 0, trigger: Trigger::ToServer(0), mishap }];
+        let case = Case { workload: &workload, faults, seed, rules: Rules::default() };
+        let outcome = case.run().unwrap_or_else(|_| panic!("{}", case.transcript()));
+        assert!(outcome.answers.iter().all(|answer| answer.tag != b'N'), "{}", case.transcript());
+        (outcome.errors.join(" "), !outcome.ledger.is_empty())
+    };
+    (0..24).map(end).collect()
+}
+
+#[test]
+fn a_commit_without_a_ticket_whose_wait_has_ended_gets_08007() {
+    for (text, omits_tickets) in [
+        (insert(1), true),
+        (format!("BEGIN; {}; COMMIT", insert(1)), false),
+        (sql::commit_inside(1), false),
+        (sql::WRITING_VIEW.to_owned(), false),
+    ] {
+        let ends = ends_of_wait(&text, omits_tickets, Mishap::CancelledWait);
+        assert_eq!(ends, [false, true].map(|survives| ("08007".to_owned(), survives)).into(), "{text}");
+    }
+}
+
+#[test]
+fn a_cancelled_commit_that_goes_on_waiting_gets_its_outcome() {
+    // A lost write runs again, and a terminated one gets its success before its session ends.
+    let ends = ends_of_wait(&insert(1), false, Mishap::GuardedWait);
+    assert_eq!(ends, ["", "57P01"].map(|errors| (errors.to_owned(), true)).into());
 }
 
 #[test]
@@ -287,8 +381,8 @@ fn an_opaque_statement_that_could_commit_gets_08007() {
 }
 
 #[test]
-fn part_of_a_result_gets_08006() {
-    story(&[], Moment::Answering(LARGE / 2), &[&sql::large_read(1000, LARGE / 1000)]).expect(&["08006"], &[]);
+fn part_of_a_result_gets_08007() {
+    story(&[], Moment::Answering(LARGE / 2), &[&sql::large_read(1000, LARGE / 1000)]).expect(&["08007"], &[]);
 }
 
 #[test]
@@ -315,10 +409,10 @@ fn a_commit_that_is_terminated_gets_its_verdict_first() {
     for (moment, errors, rows) in
         [(Moment::Committing, &["40001", "57P01"][..], &[][..]), (Moment::Committed, &["57P01"], &[1])]
     {
-        story(&["BEGIN", &insert(1)], moment, &["COMMIT", PROBE])
+        story(&["BEGIN", &insert(1)], moment, &["COMMIT", "SHOW work_mem"])
             .with(&[Mishap::Terminate])
             .expect(errors, rows);
-        story(&[], moment, &[&insert(1), PROBE]).with(&[Mishap::Terminate]).expect(errors, rows);
+        story(&[], moment, &[&insert(1), "SHOW work_mem"]).with(&[Mishap::Terminate]).expect(errors, rows);
     }
 }
 
@@ -393,7 +487,7 @@ fn a_drain_ends_the_session_after_its_transaction() {
 
 #[test]
 fn a_held_request_that_is_cancelled_gets_57014() {
-    story(&[], Moment::Sending, &["SELECT 7", &insert(1)])
+    story(&[], Moment::Sending, &["SHOW work_mem", &insert(1)])
         .with(&[Mishap::CancelWhileHeld])
         .expect_carried(&["57014"], &[1]);
 }

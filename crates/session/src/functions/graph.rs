@@ -12,7 +12,7 @@ pub(super) struct Bucket {
     pub links: Vec<Link>,
 }
 
-/// A function, a sequence or an unlogged table.
+/// A function, a stored expression, a sequence or an unlogged table.
 #[derive(Debug)]
 pub(super) struct Object {
     pub key: Key,

@@ -1,4 +1,4 @@
-//! Reads a database's functions, its unlogged tables, and the objects that lead to them.
+//! Reads a database's functions, its stored expressions, its unlogged tables, and the objects that lead to them.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -45,9 +45,21 @@ pub struct Scan {
     pub(super) commits_elsewhere: bool,
 }
 
+/// Where a body comes from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    Own,
+    Extension,
+    /// A view, a policy or the like, which any use of its name can evaluate.
+    Expression,
+    /// A default, a rule or the like, which only a write evaluates.
+    ExpressionOnWrite,
+}
+
+/// A function, or a stored expression under the name of its relation, domain or function.
 #[derive(Debug)]
 struct Function {
-    is_own: bool,
+    origin: Origin,
     mark: Name,
     name: Name,
     language: Name,
@@ -93,18 +105,26 @@ impl Scan {
             b"body" => self.bucket(mark).links.push(link(LinkKind::Body)),
             b"writes" => self.bucket(mark).objects.push(Object::new(&name, Deeds::WRITES)),
             b"unlogged" => self.bucket(mark).objects.push(Object::new(&name, Deeds::USES_UNLOGGED)),
-            b"own" | b"extension" => {
+            // Most buckets of expressions have no other row.
+            b"bucket" => _ = self.bucket(mark),
+            _ => {
+                let origin = match kind {
+                    b"own" => Origin::Own,
+                    b"extension" => Origin::Extension,
+                    b"expression" => Origin::Expression,
+                    b"expression on write" => Origin::ExpressionOnWrite,
+                    _ => return None,
+                };
                 if part == b"0" {
                     self.finish_function();
-                    let (is_own, mark) = (kind == b"own", mark.to_vec());
-                    self.function = Some(Function { is_own, mark, name, language: target, body: Vec::new() });
+                    let mark = mark.to_vec();
+                    self.function = Some(Function { origin, mark, name, language: target, body: Vec::new() });
                 }
                 let function = self.function.as_mut()?;
                 if function.body.len() < MAX_BODY {
                     function.body.extend(decode_hex(body)?);
                 }
             }
-            _ => return None,
         }
         Some(())
     }
@@ -115,7 +135,18 @@ impl Scan {
 
     fn finish_function(&mut self) {
         let Some(function) = self.function.take() else { return };
-        let object = Object { is_own: function.is_own, ..function.judge() };
+        let mut object = Object { is_own: function.origin != Origin::Extension, ..function.judge() };
+        if matches!(function.origin, Origin::Expression | Origin::ExpressionOnWrite) {
+            // Its dependencies say what else it uses. Rules and triggers are printed as the DDL that creates them.
+            object.mentions = Box::default();
+            object.reach.deeds = object.reach.deeds.without(Deeds::DEFINES);
+            object.quoted.deeds = object.quoted.deeds.without(Deeds::DEFINES);
+        }
+        if function.origin == Origin::ExpressionOnWrite {
+            // An object counts for every use of its key, so this one gets a key that no statement has.
+            let from = std::mem::replace(&mut object.key, Key::of(&[b" ", &*function.name].concat()));
+            self.bucket(&function.mark).links.push(Link { from, to: object.key, kind: LinkKind::OnWrite });
+        }
         self.size += size_of_val(&*object.mentions) + SIZE_OF_ROW * object.custom_settings.len();
         self.bucket(&function.mark).objects.push(object);
     }

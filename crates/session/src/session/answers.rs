@@ -19,7 +19,6 @@ use crate::sql::{Change, Kind};
 use crate::tags::{backend, field};
 use crate::{internal, limits, parameters};
 
-const READ_ONLY_TRANSACTION: &[u8] = b"25006";
 /// An unknown name, an unknown schema, and a failed block.
 const BEFORE_EXECUTION: [&[u8]; 3] = [b"42", b"3F", b"25P02"];
 const NO_SUCH_STATEMENT: &[u8] = b"26000";
@@ -42,7 +41,7 @@ enum Ahead {
     End,
 }
 
-fn look_ahead(bytes: &[u8], withhold: bool, is_committing: bool) -> Ahead {
+fn look_ahead(bytes: &[u8], withhold: bool, ends_at_warning: bool) -> Ahead {
     let mut end = 0;
     while let Some(Header { tag, size }) = Header::read(&bytes[end..]) {
         if size < HEADER {
@@ -57,7 +56,7 @@ fn look_ahead(bytes: &[u8], withhold: bool, is_committing: bool) -> Ahead {
             return Ahead::Release(end);
         }
         let Some(body) = bytes.get(start + HEADER..end) else { break };
-        if is_fatal(tag, body) || is_committing && is_unreplicated(tag, body) {
+        if is_fatal(tag, body) || ends_at_warning && is_unreplicated(tag, body) {
             return Ahead::End;
         }
         if !is_last_warning(tag, body)
@@ -113,9 +112,9 @@ impl Session {
         while !bytes.is_empty() && !self.is_closed() {
             if self.server_tail.size == 0 {
                 if released == 0 {
-                    let is_committing = matches!(self.request.commit, Commit::Sent(_))
-                        && self.holds(Rule::WarningNeedsVerdict);
-                    released = match look_ahead(bytes, self.is_withholding(), is_committing) {
+                    // No client hears of the commits in the proxy's own requests.
+                    let ends_at_warning = self.exchange.is_none() && self.holds(Rule::WarningIsNoSuccess);
+                    released = match look_ahead(bytes, self.is_withholding(), ends_at_warning) {
                         Ahead::Release(count) => count,
                         Ahead::Wait => return false,
                         Ahead::End if !self.holds(Rule::KeepFatalBack) => bytes.len(),
@@ -162,7 +161,6 @@ impl Session {
             });
             request.commit = Commit::Acknowledged;
         }
-        request.is_unreplicated |= is_unreplicated(tag, body);
         match tag {
             backend::NOTIFICATION => true,
             backend::PARAMETER_STATUS => self.follow_parameter(body),
@@ -350,7 +348,8 @@ impl Session {
 
     fn follow_error(&mut self, body: &[u8], step: &mut Step<'_>) -> bool {
         let sqlstate = error_field(body, field::SQLSTATE);
-        if self.request.attempt == Attempt::AgainReadOnly && sqlstate == Some(READ_ONLY_TRANSACTION) {
+        // The first attempt may have committed, whatever has stopped this one.
+        if self.request.attempt == Attempt::AgainReadOnly {
             self.end(&Failure::OutcomeUnknown, step);
             return false;
         }

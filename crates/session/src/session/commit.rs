@@ -12,7 +12,8 @@ use crate::sql::{Kind, Statement};
 use crate::tags::{backend, field, frontend};
 use crate::verdict::Ticket;
 
-/// Whether this is the warning of a commit that has stopped waiting for its standbys (P2).
+/// Whether this is the warning of a commit that has stopped waiting for its standbys (P2). Only a member without the
+/// commit guard sends it. Its SQLSTATE is that of any warning, but the name of its routine is never translated.
 pub(super) fn is_unreplicated(tag: u8, body: &[u8]) -> bool {
     tag == backend::NOTICE && message::error_field(body, field::ROUTINE) == Some(b"SyncRepWaitForLSN")
 }
@@ -31,6 +32,17 @@ impl Session {
     /// are ended before its promotion (P21).
     pub(super) fn may_have_committed(&self, step: &Step<'_>) -> bool {
         self.request.effects.may_commit && !(self.is_on_standby() && commits_only_here(step))
+    }
+
+    /// Whether a read outside a block may have committed a write, through a view that no scan has found yet.
+    pub(super) fn may_have_committed_read(&self, step: &Step<'_>) -> bool {
+        let (request, effects) = (&self.request, &self.request.effects);
+        effects.reads_outside_block
+            && request.is_complete()
+            && !effects.in_block
+            && !request.has_failed
+            && request.commit == Commit::NotDue
+            && !(self.is_on_standby() && commits_only_here(step))
     }
 
     pub(super) fn is_on_standby(&self) -> bool {
@@ -142,6 +154,7 @@ impl Session {
             Commit::Sent(None) if self.transaction_writes() && self.holds(Rule::WriteWithoutIdIsUnknown) => {
                 Doubt::Lasting
             }
+            Commit::Sent(None) if self.holds(Rule::NoIdAwaitsEndOfRun) => Doubt::UntilEndOfRun,
             Commit::Sent(None) | Commit::Acknowledged => Doubt::None,
         })
     }
@@ -180,5 +193,8 @@ pub(super) enum Doubt {
     /// It has committed, or nothing durable was at stake.
     None,
     UntilVerdict(Ticket),
+    /// It has changed no row, but a view that no scan has found yet may have sent a notification. The end of the run
+    /// disconnects all listeners, so that even a committed notification can reach nobody.
+    UntilEndOfRun,
     Lasting,
 }

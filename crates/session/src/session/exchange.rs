@@ -99,6 +99,9 @@ impl Session {
 
     /// Gives a new server the block that the client believes it is in.
     pub(super) fn reopen_block(&mut self, step: &mut Step<'_>) {
+        if !self.review_block_reads(step) {
+            return;
+        }
         self.must_reopen_block = false;
         let out = &mut step.output.to_server;
         if self.block == Block::Begun && self.holds(Rule::RepeatBegin) {
@@ -135,7 +138,7 @@ impl Session {
         }
     }
 
-    fn begin_scan(&mut self, run: RunId, step: &mut Step<'_>) {
+    pub(super) fn begin_scan(&mut self, run: RunId, step: &mut Step<'_>) {
         let due = std::mem::take(&mut self.due_scan);
         if due.is_due() {
             step.database.outdate();

@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use super::answers::{is_fatal, is_last_warning};
-use super::commit::Doubt;
+use super::commit::{Doubt, is_unreplicated};
 use super::last_value::LastInsert;
 use super::{Block, Link, Session, Skip, Step};
 use crate::failure::Failure;
@@ -33,6 +33,8 @@ enum Fate {
     Abort,
     /// The verdict decides. These answers to the earlier messages of the request are withheld.
     AwaitVerdict(Vec<u8>),
+    /// The commit succeeds if the run ends, and is unknown otherwise. These answers are withheld too.
+    AwaitEndOfRun(Vec<u8>),
     /// Like [`Self::End`], but the client first gets 40001 if it waits for an answer. It would take a FATAL error
     /// alone for a commit with unknown outcome.
     AbortAndEnd(Obstacle),
@@ -59,7 +61,15 @@ impl Loss {
         ask_at.into_iter().chain(self.end_at()).min()
     }
 
-    pub(super) fn awaits_verdict(&self) -> bool {
+    /// Whether the client must be left in doubt about its commit, if the session ends now.
+    pub(super) fn is_in_doubt(&self) -> bool {
+        matches!(
+            self.fate,
+            Fate::AwaitVerdict(_) | Fate::AwaitEndOfRun(_) | Fate::End(Failure::OutcomeUnknown)
+        )
+    }
+
+    fn awaits_verdict(&self) -> bool {
         matches!(self.fate, Fate::AwaitVerdict(_))
     }
 
@@ -83,8 +93,9 @@ impl Session {
             }
             _ => {}
         }
-        if !matches!(self.link, Link::Lost(_)) {
-            return;
+        let Link::Lost(loss) = &self.link else { return };
+        if loss.run != primary.run && matches!(loss.fate, Fate::AwaitEndOfRun(_)) {
+            self.resolve_doubt(Verdict::Committed, step);
         }
         // Only a whole message tells whether it commits.
         let unsent = self.next_request();
@@ -137,6 +148,9 @@ impl Session {
         let mut rest = &answers[..];
         while let Some((tag, body)) = message::take_message(&mut rest).filter(|_| !has_fatal) {
             has_fatal = is_fatal(tag, body);
+            let has_id = matches!(self.request.commit, Commit::Sent(Some(_)));
+            self.request.effects.may_commit |=
+                is_unreplicated(tag, body) && !has_id && self.exchange.is_none();
             if has_fatal || is_last_warning(tag, body) {
                 message::write(&mut last_words, tag, |out| out.extend_from_slice(body));
             }
@@ -150,13 +164,14 @@ impl Session {
         let fate = match doubt {
             None => self.decide_fate(&[], step),
             Some(Doubt::None) => self.apply_verdict(Verdict::Committed, withheld, step),
+            Some(Doubt::UntilEndOfRun) => Fate::AwaitEndOfRun(withheld.to_vec()),
             Some(Doubt::Lasting) => Fate::End(Failure::OutcomeUnknown),
             Some(Doubt::UntilVerdict(ticket)) => {
                 step.act(Action::Judge(ticket));
                 Fate::AwaitVerdict(withheld.to_vec())
             }
         };
-        let is_waiting = matches!(fate, Fate::Abort | Fate::AwaitVerdict(_));
+        let is_waiting = matches!(fate, Fate::Abort | Fate::AwaitVerdict(_) | Fate::AwaitEndOfRun(_));
         let ask_at = Some(step.now + CONFIRM_AFTER);
         self.link = Link::Lost(Box::new(Loss {
             run,
@@ -173,8 +188,14 @@ impl Session {
     }
 
     pub(super) fn receive_verdict(&mut self, verdict: Verdict, step: &mut Step<'_>) {
+        if matches!(&self.link, Link::Lost(loss) if loss.awaits_verdict()) {
+            self.resolve_doubt(verdict, step);
+        }
+    }
+
+    fn resolve_doubt(&mut self, verdict: Verdict, step: &mut Step<'_>) {
         let Link::Lost(loss) = &mut self.link else { return };
-        let Fate::AwaitVerdict(withheld) = &mut loss.fate else { return };
+        let (Fate::AwaitVerdict(withheld) | Fate::AwaitEndOfRun(withheld)) = &mut loss.fate else { return };
         let withheld = std::mem::take(withheld);
         let fate = self.apply_verdict(verdict, &withheld, step);
         if let Link::Lost(loss) = &mut self.link {
@@ -210,12 +231,22 @@ impl Session {
     /// For a request of which nothing with a ticket has committed. `withheld` are the answers before its commit.
     fn decide_fate(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
         let was_committing = self.request.commit != Commit::NotDue;
+        let is_read_in_doubt = self.is_repeating_read()
+            || self.may_have_committed_read(step) && self.holds(Rule::UnrepeatedReadIsUnknown);
         let fate = self.repeat_or_abort(withheld, step);
         let is_work_lost = was_committing || self.block == Block::Lost;
         match self.unless_obstacle(fate) {
+            // `Self::end` turns this into 08007, and keeps the reason for the metrics.
+            fate @ Fate::End(Failure::NotCarried(_)) if self.is_repeating_read() => fate,
+            Fate::End(_) | Fate::Abort if is_read_in_doubt => Fate::End(Failure::OutcomeUnknown),
             Fate::End(Failure::NotCarried(obstacle)) if is_work_lost => Fate::AbortAndEnd(obstacle),
             fate => fate,
         }
+    }
+
+    /// Whether the request is a read whose first attempt may have committed. It can then only succeed or get 08007.
+    pub(super) fn is_repeating_read(&self) -> bool {
+        self.request.attempt == Attempt::AgainReadOnly && self.holds(Rule::UnrepeatedReadIsUnknown)
     }
 
     fn repeat_or_abort(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
@@ -268,11 +299,7 @@ impl Session {
     fn take_request_back(&mut self, is_work_lost: bool, step: &mut Step<'_>) {
         let request = &self.request;
         let effects = &request.effects;
-        let may_have_committed = effects.reads_outside_block
-            && request.is_complete()
-            && !effects.in_block
-            && request.commit == Commit::NotDue;
-        let attempt = if may_have_committed && self.holds(Rule::ReadOnlyAgain) {
+        let attempt = if self.may_have_committed_read(step) && self.holds(Rule::ReadOnlyAgain) {
             Attempt::AgainReadOnly
         } else if effects.statements > 0 && (!is_work_lost || effects.rolls_back) {
             Attempt::Again
@@ -312,7 +339,7 @@ impl Session {
                 }
                 self.end(&Failure::NotCarried(obstacle), step);
             }
-            Fate::AwaitVerdict(_) => self.end(&Failure::OutcomeUnknown, step),
+            Fate::AwaitVerdict(_) | Fate::AwaitEndOfRun(_) => self.end(&Failure::OutcomeUnknown, step),
             Fate::Abort => {
                 if !self.request.has_failed {
                     Failure::RolledBack.send(Severity::Error, step.output);
@@ -345,6 +372,7 @@ impl Session {
     }
 
     pub(super) fn receive_confirmation(&mut self, run: RunId, open: bool, step: &mut Step<'_>) {
+        let is_repeating_read = self.is_repeating_read();
         let Link::Lost(loss) = &mut self.link else { return };
         if loss.run != run {
             return;
@@ -354,7 +382,7 @@ impl Session {
         } else if !self.config.rules.hold(Rule::SameRunEnds) {
             self.settle_loss(step);
         } else {
-            let is_unknown = loss.fate == Fate::End(Failure::OutcomeUnknown);
+            let is_unknown = loss.is_in_doubt() || is_repeating_read;
             let (mut last_words, has_fatal) = (std::mem::take(&mut loss.last_words), loss.has_fatal);
             if is_unknown && has_fatal {
                 Failure::OutcomeUnknown.send(Severity::Error, step.output);
@@ -394,6 +422,9 @@ impl Session {
         };
         if !is_waiting || self.skip != Skip::Nothing || self.is_inside_answer() {
             return;
+        }
+        if self.is_repeating_read() {
+            return self.end(&Failure::OutcomeUnknown, step);
         }
         Failure::Cancelled.send(Severity::Error, step.output);
         if let Link::Lost(loss) = &mut self.link {

@@ -25,9 +25,7 @@ impl Session {
     /// Call this at the end of a request.
     pub(super) fn note_durability(&mut self) {
         let (effects, exposure) = (&self.request.effects, &mut self.exposure);
-        // A read takes no ticket, but can write through a view.
-        let lacks_ticket = effects.may_commit || effects.reads_outside_block && effects.writes;
-        if self.request.is_unreplicated || lacks_ticket && exposure.may_lower_durability {
+        if self.request.is_unreplicated || effects.may_commit && exposure.may_lower_durability {
             exposure.unreplicated_on = Some(self.last_run);
         }
     }

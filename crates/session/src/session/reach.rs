@@ -6,6 +6,7 @@ use crate::deeds::Deeds;
 use crate::functions::{Reach, Use};
 use crate::message::Status;
 use crate::obstacle::Cause;
+use crate::request::Attempt;
 use crate::rules::Rule;
 use crate::sql::{Key, Kind, Statement};
 use crate::state::Knowledge;
@@ -85,14 +86,15 @@ impl Session {
         let had_only_read = !self.request.effects.does_more_than_read;
         Use::all_in(statement).for_each(|used| self.uses.add(used));
         self.last_insert.follow(statement, &mut step.database.habits);
-        self.request.add(statement, self.status, self.config.rules);
+        let mut reach = step.database.findings.reach(statement);
+        let kind = self.kind_with_reach(statement, &reach);
+        self.request.add(statement, kind, self.status, self.config.rules);
         if self.request.effects.commits_at_end && !self.resolves_commits(step) {
             self.request.effects.may_commit |= self.holds(Rule::WriteIsUnknown);
         }
         self.add_own_deeds(statement);
 
         let (findings, rules) = (&step.database.findings, self.config.rules);
-        let mut reach = findings.reach(statement);
         // A trigger that defines something now and then must not make each write scan.
         let ignored = Deeds::DEFINES.only_if(statement.kind != Kind::Opaque || statement.may_copy_in);
         reach.deeds = reach.deeds.without(ignored | Deeds::STATE.only_if(!rules.hold(Rule::FunctionsDirty)));
@@ -107,11 +109,13 @@ impl Session {
         if statement.kind == Kind::Control || effects.dirties {
             self.ticket_query.doubt();
         }
+        let is_for_reads =
+            || statement.usage.has(Key::of(b"view")) || statement.usage.has(Key::of(b"policy"));
         // A new view or default matters only if it leads to something that does.
         effects.may_define |= statement.usage.changes_schema
             && reach.deeds != Deeds::NONE
-            && (reach.deeds.has(Deeds::LASTING) || statement.usage.has(Key::of(b"view")));
-        effects.commits_elsewhere |= matches!(statement.kind, Kind::Write | Kind::Opaque)
+            && (reach.deeds.has(Deeds::LASTING) || is_for_reads());
+        effects.commits_elsewhere |= matches!(kind, Kind::Write | Kind::Opaque)
             && findings.commits_elsewhere()
             && rules.hold(Rule::NotAgainWithDblink);
         // A `PREPARE` can set its hidden setting again after any reset.
@@ -128,6 +132,22 @@ impl Session {
         if had_only_read && statement.usage.only_calls && reach.deeds == Deeds::NONE {
             effects.does_more_than_read = !are_calls_known();
         }
+        self.note_block_reads(statement);
+    }
+
+    /// A read that can write or notify, through a view or a policy, commits like any write.
+    fn kind_with_reach(&self, statement: &Statement, reach: &Reach) -> Kind {
+        let writes = statement.kind == Kind::Read && reach.deeds.has(Deeds::WRITES);
+        if writes && self.holds(Rule::WritingReadIsWrite) { Kind::Write } else { statement.kind }
+    }
+
+    /// Whether a scan has found out since the request's first attempt that this read can write. `READ ONLY` would
+    /// not keep it from sending its notification again.
+    pub(super) fn must_not_run_again(&self, statement: &Statement, step: &Step<'_>) -> bool {
+        self.request.attempt == Attempt::AgainReadOnly
+            && statement.kind == Kind::Read
+            && step.database.findings.reach(statement).deeds.has(Deeds::WRITES)
+            && self.holds(Rule::LateFindingStopsRepeat)
     }
 
     pub(super) fn add_own_deeds(&mut self, statement: &Statement) {

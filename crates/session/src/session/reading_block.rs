@@ -2,20 +2,69 @@
 //!
 //! With `READ COMMITTED`, each statement has a snapshot of its own, so such a block has nothing but its locks. The
 //! proxy rolls it back, and the same `BEGIN` opens it again before the client's next statement.
+//! No query shows a pending notification, so a scan must first confirm that none of the reads can have sent one.
 
 use std::time::Duration;
 
 use super::exchange::Purpose;
 use super::{Block, Link, Session, Step};
+use crate::deeds::Deeds;
+use crate::functions::Use;
 use crate::internal;
 use crate::io::Phase;
 use crate::message::Status;
 use crate::rules::Rule;
+use crate::sql::Statement;
 
 /// A block whose client is at work can finish where it began.
 const IDLE_AFTER: Duration = Duration::from_millis(100);
+/// A block that has used more names is not carried.
+const MAX_USES: usize = 4096;
+
+/// What the open block has used, as long as it has only read.
+#[derive(Debug, Default)]
+pub(super) struct BlockReads {
+    /// Sorted.
+    uses: Vec<Use>,
+    were_rolled_back: bool,
+}
 
 impl Session {
+    /// Call this when the request's effects include those of `statement`.
+    pub(super) fn note_block_reads(&mut self, statement: &Statement) {
+        let (effects, uses) = (&mut self.request.effects, &mut self.block_reads.uses);
+        let had_only_read = self.status == Status::Idle || self.reading_since.is_some();
+        if !effects.in_block || effects.does_more_than_read || !had_only_read {
+            return;
+        }
+        for used in Use::all_in(statement) {
+            if let Err(place) = uses.binary_search(&used) {
+                uses.insert(place, used);
+            }
+        }
+        effects.does_more_than_read = uses.len() > MAX_USES;
+    }
+
+    /// Returns false while a suspended block waits for its scan. It is lost if that fails, or finds more than reads.
+    pub(super) fn review_block_reads(&mut self, step: &mut Step<'_>) -> bool {
+        if !self.block_reads.were_rolled_back
+            || self.block != Block::Begun
+            || !self.holds(Rule::ScanBeforeResume)
+        {
+            return true;
+        }
+        let is_scanned = self.last_statement.is_none_or(|scan| step.database.last_finished_scan() > scan);
+        if !is_scanned && !step.database.has_failed_scan {
+            self.begin_scan(self.last_run, step);
+            return false;
+        }
+        let uses = std::mem::take(&mut self.block_reads).uses;
+        if !is_scanned || step.database.findings.reach_of(uses).deeds.has(Deeds::WRITES) {
+            self.block = Block::Lost;
+        }
+        true
+    }
+
     /// Call this at the end of a request, before the session takes its new `status`.
     pub(super) fn follow_reading_block(&mut self, status: Status, step: &Step<'_>) {
         let effects = &self.request.effects;
@@ -25,6 +74,10 @@ impl Session {
         let only_reads = !effects.does_more_than_read && effects.portals <= effects.statements;
         let only_reads = only_reads && step.database.was_scanned() || !self.holds(Rule::SuspendOnlyReads);
         self.reading_since = (status == Status::InBlock && had_only_read && only_reads).then_some(step.now);
+        self.block_reads.were_rolled_back = false;
+        if self.reading_since.is_none() {
+            self.block_reads.uses.clear();
+        }
     }
 
     pub(super) fn suspend_at(&self) -> Option<Duration> {
@@ -60,6 +113,7 @@ impl Session {
 
     fn suspend(&mut self, step: &mut Step<'_>) {
         (self.block, self.must_reopen_block) = (Block::Begun, true);
+        self.block_reads.were_rolled_back = !self.block_reads.uses.is_empty();
         self.prepared.forget_portals();
         internal::run(&mut step.output.to_server, internal::ROLLBACK.as_bytes(), &[]);
         self.begin_exchange(Purpose::Reset, step);

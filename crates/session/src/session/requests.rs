@@ -426,6 +426,10 @@ impl Session {
             self.refuse(Failure::RolledBack, step);
             return false;
         }
+        if self.must_not_run_again(statement, step) {
+            self.refuse(Failure::OutcomeUnknown, step);
+            return false;
+        }
         if !self.ensure_used(statement, step) {
             return false;
         }

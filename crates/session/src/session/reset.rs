@@ -23,6 +23,9 @@ pub(super) enum ResetProgress {
 impl Session {
     /// Returns whether the new connection needed a reset.
     pub(super) fn begin_reset(&mut self, step: &mut Step<'_>) -> bool {
+        if let Link::Restoring(login) = &mut self.link {
+            login.residue.review_findings(step.database);
+        }
         let Link::Restoring(login) = &self.link else { return false };
         let wish = self.wish();
         if login.residue.suits(&wish) || !login.residue.needs_reset(&wish) || !self.holds(Rule::ResetPooled) {
@@ -30,10 +33,10 @@ impl Session {
         }
         let request_follows = self.can_follow_reset(login, step);
         let Link::Restoring(Login { residue, .. }) = &mut self.link else { return false };
-        let is_spoiled = residue.is_spoiled;
+        let Residue { is_spoiled, reviewed, .. } = *residue;
         let Residue { statements, ticket_query, .. } =
             if is_spoiled { Residue::default() } else { std::mem::take(residue) };
-        *residue = Residue { statements, ticket_query, was_used: true, ..Residue::default() };
+        *residue = Residue { statements, ticket_query, reviewed, was_used: true, ..Residue::default() };
         if request_follows && !is_spoiled {
             let messages = internal::reset_in_pipeline(
                 &mut step.output.to_server,

@@ -46,6 +46,16 @@ const LASTING: [&str; 8] = [
     "dblink_connect",
     "dblink_connect_u",
 ];
+/// A scan looks for these in stored expressions, and for those of the two lists above.
+const WATCHED: [&str; 7] = [
+    "pg_notify",
+    "set_config",
+    "setseed",
+    "query_to_xml",
+    "query_to_xml_and_xmlschema",
+    "ts_stat",
+    "ts_rewrite",
+];
 
 /// Records the call on whose opening parenthesis the cursor is. With `is_bound`, its parameters come from a Bind.
 pub(super) fn record(cursor: &Cursor<'_>, is_bound: bool, found: &mut Statement) -> Effect {
@@ -58,6 +68,8 @@ pub(super) fn record(cursor: &Cursor<'_>, is_bound: bool, found: &mut Statement)
     }
     let usage = &mut found.usage;
     let find = |list: &[&'static str]| list.iter().copied().find(|known| *known.as_bytes() == *name);
+    usage.has_watched_call |=
+        [&WATCHED[..], &ADVISORY, &LASTING].into_iter().any(|list| find(list).is_some());
     match &*name {
         b"set_config" => set_config::record(cursor.ahead, is_bound, found),
         b"setseed" => (usage.deeds, usage.cause) = (usage.deeds | Deeds::SEEDS, "setseed"),

@@ -49,6 +49,8 @@ pub struct Usage {
     pub(crate) cause: &'static str,
     /// It creates, alters or drops something that is not temporary.
     pub(crate) changes_schema: bool,
+    /// It calls a built-in function that a scan looks for in stored expressions.
+    pub(crate) has_watched_call: bool,
     /// It would be a read, but calls functions that are not built in.
     pub(crate) only_calls: bool,
     /// It is one `CALL`, and only its procedure or a function can change the session.
@@ -105,5 +107,6 @@ impl Usage {
         self.bound_settings.extend(other.bound_settings);
         self.is_plain_call &= other.is_plain_call;
         self.changes_schema |= other.changes_schema;
+        self.has_watched_call |= other.has_watched_call;
     }
 }

@@ -127,6 +127,8 @@ fn a_function_counts_where_something_can_call_it() {
         ("cascading", false),
         ("partitioned", false),
         ("updatable", false),
+        ("with_index", false),
+        ("with_domain_array", false),
         ("with_policy", true),
         ("outer_view", true),
     ] {
@@ -165,6 +167,67 @@ fn a_function_counts_where_something_can_call_it() {
     assert_eq!([database.reach("DROP TABLE t"), database.reach(WRITE)], [DIRTY, CLEAN]);
     database.scan_after("CREATE OPERATOR !! (FUNCTION = enter, RIGHTARG = int)");
     assert_eq!(database.reach("SELECT !! 1"), DIRTY);
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+fn a_built_in_function_counts_wherever_an_expression_is_stored() {
+    let mut database = Database::create("expressions");
+    let trigger = "CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; \
+                   CREATE TRIGGER g BEFORE INSERT ON r FOR EACH ROW WHEN (?) EXECUTE FUNCTION pass()";
+    // The objects, and whether a read of `r` counts. A write always does.
+    for (ddl, in_reads) in [
+        ("CREATE VIEW r AS SELECT ?", true),
+        ("CREATE VIEW v AS SELECT FROM t WHERE ?; CREATE VIEW r AS TABLE v", true),
+        ("CREATE MATERIALIZED VIEW r AS SELECT ? WITH NO DATA", false),
+        ("CREATE TABLE r (); CREATE POLICY p ON r USING (?)", true),
+        ("CREATE TABLE r (); CREATE POLICY p ON r WITH CHECK (?)", false),
+        ("CREATE TABLE r (); CREATE RULE u AS ON DELETE TO r DO SELECT ?", false),
+        ("CREATE TABLE r (); CREATE RULE u AS ON DELETE TO r WHERE ? DO INSTEAD NOTHING", false),
+        ("CREATE TABLE r (a bool DEFAULT (?))", false),
+        ("CREATE TABLE r (a int CHECK (a > 0 AND ?))", false),
+        (&format!("CREATE TABLE r (); {trigger}"), false),
+        ("CREATE DOMAIN d AS int CHECK (VALUE > 0 AND ?); CREATE TABLE r (a d)", false),
+        ("CREATE DOMAIN d AS bool DEFAULT (?); CREATE TABLE r (a d)", false),
+        (
+            "CREATE FUNCTION f(a bool DEFAULT ?) RETURNS bool STABLE RETURN a; CREATE VIEW r AS SELECT f()",
+            true,
+        ),
+    ] {
+        for (call, deeds, settings) in [
+            ("pg_notify('a', '')", Deeds::WRITES, &[][..]),
+            ("set_config('app.a', '日本語', true)", Deeds::WRITES, &[]),
+            ("set_config('app.a', 'b', false)", Deeds::WRITES | DIRTY, &["app.a"]),
+            ("pg_try_advisory_lock(1)", Deeds::WRITES | DIRTY, &[]),
+            ("md5(random()::text)", CLEAN, &[]),
+        ] {
+            let ddl = ddl.replace('?', &format!("{call}::text = ''"));
+            database.findings = Findings::default();
+            database.scan_after(&format!(
+                "BEGIN; CREATE SCHEMA s; SET LOCAL search_path = s, public; {ddl}; COMMIT"
+            ));
+            let found = ["TABLE r", "DELETE FROM r", WRITE].map(|text| database.whole_reach(text).deeds);
+            assert_eq!(found, [deeds.only_if(in_reads), deeds, CLEAN], "{ddl}");
+            assert_eq!(database.custom_settings(), settings, "{ddl}");
+            database.owner.run("DROP SCHEMA s CASCADE");
+        }
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+fn only_changed_expressions_are_read() {
+    let mut database = Database::create("views");
+    let view = |name: &str, call: &str| format!("CREATE OR REPLACE VIEW {name} AS SELECT {call}::text AS a;");
+    let views = (0..200).map(|n| view(&format!("v{n}"), "pg_notify('a', '')")).collect::<String>();
+    assert!(!database.scan_after(&views));
+    assert!(database.bodies > 200, "{}", database.bodies);
+    assert!(!database.scan_after(""));
+    assert_eq!(database.bodies, 0);
+    assert!(database.scan_after(&view("v7", "set_config('app.' || 'a', '', false)")));
+    assert!(database.bodies < 20, "{}", database.bodies);
+    assert!(database.scan_after("ALTER VIEW v7 RENAME TO renamed"));
+    assert_eq!([database.reach("TABLE renamed"), database.reach("TABLE v7")], [UNKNOWN, CLEAN]);
 }
 
 #[test]

@@ -74,7 +74,7 @@ pub(super) async fn a_new_function_is_found_before_its_connection_is_shared(
             == ["true", "false"]
     );
     wait_for_metric(&proxy, "pinned_sessions{reason=\"advisory_locks\"}", 1).await?;
-    ensure!(proxy.log().contains("the function take_job"));
+    ensure!(proxy.log().contains("relation or domain take_job"));
 
     let mut seeded = cluster.session(0, &["SELECT setseed(0.5)"]).await?;
     let backend = seeded.text(BACKEND).await?;

@@ -55,13 +55,21 @@ fn hex(text: &str) -> String {
 }
 
 fn scan(store: &Store, known: &str) -> Rows {
-    let mark = if store.has_function { "enter" } else { "none" };
+    let shows_calls = !store.hides_views || store.has_announced_stop || store.log.term().epoch > 1;
+    let mark = &*format!("{}-{shows_calls}", store.has_function);
     let is_unlogged = store.durability == Durability::Unlogged;
     let catalog = [
         (store.has_function, "own", "enter", "sql", FUNCTION_BODY),
         (true, "own", "note_visit", "sql", "INSERT INTO ledger"),
-        // Otherwise the view stands for one that is newer than the last scan.
-        (is_unlogged, "always", "writing_view", "note_visit", ""),
+        (!store.hides_views, "always", "writing_view", "note_visit", ""),
+        (shows_calls, "expression", "notifying_view", "sql", "SELECT pg_notify('news', '')"),
+        (
+            shows_calls,
+            "expression",
+            "setting_view",
+            "sql",
+            "SELECT set_config('app.entered', 'viewed', false)",
+        ),
         (is_unlogged, "unlogged", "ledger", "", ""),
     ];
     let changed = catalog.into_iter().filter(|(exists, ..)| *exists && known != mark);

@@ -7,6 +7,8 @@ use crate::sql::Sql;
 
 /// Stands in the ledger for a committed `NOTIFY`, so that it is judged like a row.
 pub(super) const NOTIFICATION: u32 = u32::MAX;
+/// The same for a notification from a view.
+pub const VIEWS_NOTIFICATION: u32 = u32::MAX - 1;
 
 /// What all sessions share. It outlives a run, except for the commits that a fault takes back.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -17,6 +19,10 @@ pub struct Store {
     pub log: Log,
     pub has_function: bool,
     pub has_dblink: bool,
+    /// The views are newer than the scans of the first run. No scan finds `writing_view`, as if each had failed.
+    pub hides_views: bool,
+    /// The scans of the first run find the other views from now on.
+    pub has_announced_stop: bool,
     pub durability: Durability,
     /// Rows are logged only in their commit, as when a deferred trigger of an unlogged table writes them.
     pub logs_late: bool,
@@ -45,7 +51,11 @@ pub enum Migration {
 
 impl Store {
     pub fn rows(&self) -> impl Iterator<Item = u32> {
-        self.ledger.iter().copied().filter(|entry| *entry != NOTIFICATION)
+        self.ledger.iter().copied().filter(|entry| Self::is_row(*entry))
+    }
+
+    pub fn is_row(entry: u32) -> bool {
+        ![NOTIFICATION, VIEWS_NOTIFICATION].contains(&entry)
     }
 
     pub fn migrate(&mut self, migration: Migration) {
@@ -66,7 +76,8 @@ pub(super) struct Undoable {
     pub(super) held_cursor: bool,
     /// Takes effect at the commit.
     pub(super) listen: Option<bool>,
-    pub(super) notify: bool,
+    /// What the commit adds to the ledger for its notification.
+    pub(super) notify: Option<u32>,
     pub(super) rows: Vec<u32>,
     pub(super) violates_constraint: bool,
     pub(super) read_only: bool,

@@ -1,6 +1,6 @@
 //! What each statement of the vocabulary does.
 
-use super::state::Prepared;
+use super::state::{NOTIFICATION, Prepared, VIEWS_NOTIFICATION};
 use super::{Backend, Failure, Internal, Store};
 use crate::protocol::Message;
 use crate::sql::Sql;
@@ -36,6 +36,8 @@ impl Backend {
             | Sql::Probe
             | Sql::Count
             | Sql::WritingView
+            | Sql::NotifyingView
+            | Sql::SettingView
             | Sql::DivideByZero
             | Sql::Insert { returning: Some(_), .. }
             | Sql::SetConfig { .. }
@@ -81,6 +83,14 @@ impl Backend {
             Sql::WritingView => {
                 self.write(0)?;
                 single("0")
+            }
+            Sql::NotifyingView => {
+                self.now.notify.get_or_insert(VIEWS_NOTIFICATION);
+                single("")
+            }
+            Sql::SettingView => {
+                self.now.set("app.entered", Some("viewed"));
+                single("viewed")
             }
             Sql::Insert { value, returning } => {
                 self.write(value.or(parameter.parse().ok()).ok_or("22P02")?)?;
@@ -281,7 +291,7 @@ impl Backend {
                 if *sql == Sql::Listen { "LISTEN" } else { "UNLISTEN" }
             }
             Sql::Notify => {
-                self.now.notify = true;
+                self.now.notify = Some(NOTIFICATION);
                 "NOTIFY"
             }
             Sql::Load => {

@@ -19,6 +19,15 @@ impl Writer {
         self.end_batch();
     }
 
+    pub(super) fn read_alone_and_in_block(&mut self, view: &str) {
+        self.statement(view);
+        self.statement(sql::PROBE);
+        self.control("BEGIN");
+        self.statement(view);
+        self.control("COMMIT");
+        self.end_batch();
+    }
+
     /// The last block only reads, so its commit must not inherit the doubt of those before.
     pub(super) fn notifications(&mut self) {
         self.statement("NOTIFY news");

@@ -10,6 +10,7 @@ use super::connection::{Connection, Health};
 use super::{MAIN, World, stranger};
 use crate::backend::Durability;
 use crate::fault::Mishap;
+use crate::sql;
 use crate::table::CLOSED;
 
 /// How long a leader waits for the proxy to become quiet.
@@ -39,7 +40,13 @@ pub(super) enum Event {
     },
     /// The run crashes, and its commit without standbys is lost.
     UnreplicatedIsLost,
+    /// A standby has the commit that waits.
+    StandbyAnswers {
+        is_terminated: bool,
+    },
     Cancel,
+    /// The client cancels the commit that waits, which must not give it an error.
+    CancelWaiting,
 }
 
 /// The truth about the cluster, which the proxy learns late.
@@ -91,15 +98,20 @@ impl World<'_> {
                 self.suffer(Mishap::CrashLosingCommits)?;
                 self.cluster.unseen_runs = 1;
             }
-            Mishap::CancelledWait => {
-                let resolves = self.case.workload.resolves_commits();
+            Mishap::CancelledWait | Mishap::GuardedWait => {
                 if let Some(connection) = &mut self.seats[MAIN].connection {
-                    connection.backend.cancels_wait = resolves;
+                    connection.backend.cancels_wait = mishap == Mishap::CancelledWait;
+                    connection.delays_commit = mishap == Mishap::GuardedWait;
                 }
             }
             Mishap::FastStop => self.end_run(Connection::terminate),
             Mishap::Switchover | Mishap::FailedStop => {
                 self.publish(Phase::Stopping);
+                self.store.has_announced_stop = true;
+                // A block that was suspended is lost if its view turns out to notify.
+                let may_notify_unseen =
+                    self.store.hides_views && self.case.workload.mentions(sql::NOTIFYING_VIEW);
+                self.seats[MAIN].allowed.extend(may_notify_unseen.then_some("40001"));
                 (self.cluster.is_stopping, self.cluster.awaits_quiet) = (true, mishap == Mishap::Switchover);
                 let end =
                     if mishap == Mishap::Switchover { Event::StopIsDue(run) } else { Event::StopFails(run) };
@@ -141,7 +153,8 @@ impl World<'_> {
                 // A real pool gives no session a connection that has had a cancel request.
                 seat.allowed.extend(self.case.workload.is_pooled.then_some("57P01"));
                 // It may have hit the first scan.
-                self.function_may_appear |= self.store.has_function;
+                let reads_setting_view = self.case.workload.mentions(sql::SETTING_VIEW);
+                self.function_may_appear |= self.store.has_function || reads_setting_view;
                 self.store.has_dblink = false;
                 seat.allowed.extend(["40001", "08006"].into_iter().filter(|_| self.case.workload.has_dblink));
             }
@@ -170,17 +183,25 @@ impl World<'_> {
     /// The server has just warned that the session's commit may be on no standby.
     pub(super) fn follow_cancelled_wait(&mut self) {
         let seat = &mut self.seats[MAIN];
-        // Without a ticket, the client gets the warning as on a direct connection, and a crash ends its session.
-        if !seat.observer.has_ticketed_commit() {
-            seat.allowed.insert("57P01");
-            return;
-        }
         seat.was_terminated = true;
         seat.may_outlive_termination = true;
         if self.dice.one_in(2) {
             self.cluster.unreplicated = seat.connection.as_ref().and_then(Connection::before_last_commit);
             self.schedule(Duration::from_millis(150), Event::UnreplicatedIsLost);
         }
+    }
+
+    /// The session's commit has just begun to wait. Its client cancels it, and somebody may terminate it too.
+    pub(super) fn follow_guarded_wait(&mut self) {
+        self.cluster.unreplicated =
+            self.seats[MAIN].connection.as_ref().and_then(Connection::before_last_commit);
+        self.schedule(Duration::from_millis(110), Event::CancelWaiting);
+        let end = self.dice.pick(&[
+            Event::UnreplicatedIsLost,
+            Event::StandbyAnswers { is_terminated: false },
+            Event::StandbyAnswers { is_terminated: true },
+        ]);
+        self.schedule(Duration::from_secs(3), end);
     }
 
     /// What the leader's agent answers now.
@@ -372,12 +393,20 @@ impl World<'_> {
                     self.suffer(Mishap::Crash)?;
                 }
             }
-            // A known limit: such a read gets 57014 although its view may have written.
-            Event::Cancel if self.seats[MAIN].observer.may_have_written_unseen() => {}
+            Event::StandbyAnswers { is_terminated } => {
+                self.cluster.unreplicated = None;
+                let seat = &mut self.seats[MAIN];
+                if let Some(connection) = seat.connection.as_mut().filter(|it| it.is_waiting()) {
+                    seat.was_terminated |= is_terminated;
+                    connection.end_wait(is_terminated, &mut self.store);
+                }
+            }
+            Event::CancelWaiting => self.step(MAIN, Input::Cancel)?,
             Event::Cancel => {
                 let seat = &mut self.seats[MAIN];
                 seat.allowed.insert("57014");
-                seat.allowed.extend(seat.awaits_verdict.then_some("08007"));
+                seat.allowed
+                    .extend((seat.awaits_verdict || seat.observer.awaits_end_of_run()).then_some("08007"));
                 // A held block fails, and has no savepoint to return to.
                 seat.allowed
                     .extend((seat.connection.is_none() && seat.observer.is_in_block()).then_some("40001"));

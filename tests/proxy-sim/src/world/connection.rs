@@ -39,6 +39,10 @@ pub(super) struct Connection {
     reset_end: usize,
     framer: Framer,
     commits: Vec<Commit>,
+    /// No standby answers the next commit of rows at once.
+    pub(super) delays_commit: bool,
+    /// The backend before the commit that waits, and that commit's answers. The server reads nothing meanwhile.
+    waiting: Option<(Backend, Vec<u8>)>,
 }
 
 impl Connection {
@@ -55,6 +59,8 @@ impl Connection {
             reset_end: 0,
             framer: Framer::default(),
             commits: Vec::new(),
+            delays_commit: false,
+            waiting: None,
         }
     }
 
@@ -63,6 +69,23 @@ impl Connection {
             && self.to_server.is_empty()
             && self.from_server.is_empty()
             && !self.backend.in_transaction()
+            && !self.is_waiting()
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        self.waiting.is_some()
+    }
+
+    /// A standby has the commit. A server that was terminated meanwhile exits without answering.
+    pub(super) fn end_wait(&mut self, is_terminated: bool, store: &mut Store) {
+        let Some((mut before, answers)) = self.waiting.take() else { return };
+        if is_terminated {
+            self.from_server.extend(before.terminate("57P01"));
+            self.health = Health::Closing;
+        } else {
+            self.from_server.extend(answers);
+            self.serve(0, store);
+        }
     }
 
     /// Must see every message that the proxy sends.
@@ -89,10 +112,19 @@ impl Connection {
         self.framer.push(&self.to_server[..count]);
         self.to_server.drain(..count);
         self.read_by_server += count;
-        while let Some(message) = self.framer.pop() {
+        while !self.is_waiting()
+            && let Some(message) = self.framer.pop()
+        {
             self.messages_served += 1;
             let (sent, rows) = (self.read_by_proxy + self.from_server.len(), store.ledger.len());
-            self.from_server.extend(self.backend.receive(&message, store));
+            let before = self.delays_commit.then(|| self.backend.clone());
+            let answers = self.backend.receive(&message, store);
+            let has_rows = store.ledger[rows..].iter().copied().any(Store::is_row);
+            if let Some(before) = before.filter(|_| has_rows) {
+                (self.waiting, self.delays_commit) = (Some((before, answers)), false);
+            } else {
+                self.from_server.extend(answers);
+            }
             if store.ledger.len() > rows {
                 self.commits.push(Commit { sent, rows, log_end: store.log.end() - 1 });
             }
@@ -112,9 +144,9 @@ impl Connection {
         self.commits.last().map(|commit| (commit.rows, commit.log_end))
     }
 
-    /// An idle backend ignores the signal.
+    /// An idle backend ignores the signal, and so does a commit that waits.
     pub(super) fn cancel(&mut self) {
-        if !self.to_server.is_empty() {
+        if !self.to_server.is_empty() && !self.is_waiting() {
             self.backend.cancel();
         }
     }

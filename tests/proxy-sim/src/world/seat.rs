@@ -24,6 +24,7 @@ pub(super) struct Situation {
     pub(super) phase: Phase,
     pub(super) has_function: bool,
     pub(super) has_dblink: bool,
+    pub(super) knows_views: bool,
     pub(super) resolves_commits: bool,
     pub(super) function_may_appear: bool,
 }
@@ -127,7 +128,8 @@ impl<'a> Seat<'a> {
         let mut output = Output::default();
         self.session.step(input, situation.now, database, &mut output);
         let resolves_commits = situation.resolves_commits && database.was_scanned();
-        let situation = Situation { resolves_commits, ..situation };
+        let knows_views = situation.knows_views && database.was_scanned();
+        let situation = Situation { resolves_commits, knows_views, ..situation };
         let given_before = self.answers_given;
         let detaches = output.actions.contains(&Action::Detach);
         let reports = |occurrence| output.actions.contains(&Action::Report(occurrence));
@@ -255,6 +257,7 @@ impl<'a> Seat<'a> {
                 &self.client.acts,
                 situation.has_function,
                 situation.resolves_commits,
+                situation.knows_views,
             ) else {
                 continue;
             };
@@ -291,5 +294,6 @@ impl<'a> Seat<'a> {
 fn converted_query(message: &Message) -> Option<Message> {
     let mut fields = message.reader();
     let text = (message.tag == b'P' && fields.text().as_bytes() == NAME).then(|| fields.text())?;
-    matches!(&sql::parse(&text)?[..], [sql] if sql.class() == Class::Write).then(|| Message::query(text))
+    matches!(&sql::parse(&text)?[..], [sql] if sql.class() == Class::Write || sql.is_view_with_effect())
+        .then(|| Message::query(text))
 }
