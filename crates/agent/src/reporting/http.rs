@@ -5,6 +5,7 @@
 //! answered here, but by the supervisor (`supervisor::livez`).
 
 mod findings;
+mod first_join;
 mod metrics;
 mod missing_stream;
 mod readiness;

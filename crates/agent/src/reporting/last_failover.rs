@@ -5,9 +5,9 @@
 //! - when the former leader reports that its PostgreSQL has ended; or
 //! - when the record announces a switchover.
 //!
-//! In quorum mode, commits wait for standbys, so nothing is lost. In asynchronous mode and after a forced
-//! promotion, the former leader may have written WAL beyond the point where the new timeline forks. The loss
-//! is the distance from that point to the highest position that the former leader has reported. The figure is
+//! A loss of zero bytes needs a proof: an election in quorum mode by members that have not restarted, or the former
+//! leader's own report of where its WAL ends. Otherwise the figure is the distance from the point where the new
+//! timeline forks to the highest position that the former leader has reported, if that is more than zero. It is
 //! updated if the former leader comes back and reports a higher position.
 //!
 //! The agent omits values that it did not observe, because users would mistake a guess for a measurement.
@@ -35,6 +35,8 @@ struct FormerLeader {
     asynchronous: bool,
     flushed: Option<Lsn>,
     lost: Option<(Instant, FailoverCode)>,
+    /// Whether this member's last attempt to win proved that it has every acknowledged commit.
+    is_win_proven: bool,
 }
 
 fn reason_text(code: FailoverCode) -> &'static str {
@@ -100,6 +102,7 @@ impl FailoverObserver {
                 asynchronous: record.lease_millis.is_some(),
                 flushed: None,
                 lost: None,
+                is_win_proven: false,
             });
         }
         let Some(former) = &mut self.former else { return };
@@ -110,6 +113,10 @@ impl FailoverObserver {
             former.flushed = former.flushed.max(peer.announcement.flushed);
         }
         former.flushed = former.flushed.max(record.written);
+        if decision.because.iter().any(|reason| matches!(reason, Reason::Electing { .. })) {
+            former.is_win_proven =
+                !former.asynchronous && !decision.because.contains(&Reason::NeedsUnprovenSeal);
+        }
         let planned = record.handover.is_some();
         let suspects = decision.suspects.is_some() || view.promise.sealed_below > record.epoch;
         if !planned && !suspects {
@@ -120,18 +127,20 @@ impl FailoverObserver {
         }
     }
 
-    /// Increases `lost_bytes` when the former leader is back and reports more WAL than before.
+    /// Increases `lost_bytes` when the former leader reports more WAL than before, or where its WAL ends.
     fn update_lost_bytes(&mut self, view: &View) {
         let Some(ObservedFailover { reported, from, fork: Some((timeline, fork)) }) = &mut self.seen else {
             return;
         };
         let Some(peer) = view.peers.get(&from.name).map(|peer| &peer.announcement) else { return };
-        if peer.member == *from
-            && peer.timeline == Some(*timeline)
-            && let Some(flushed) = peer.flushed
-        {
-            reported.lost_bytes = reported.lost_bytes.max(Some(bytes_between(flushed, *fork)));
+        if peer.member != *from {
+            return;
         }
+        let flushed = peer.flushed.filter(|_| peer.timeline == Some(*timeline));
+        let end = peer.report.as_ref().map(|report| report.position).filter(|end| end.timeline == *timeline);
+        let exact = end.filter(|_| !peer.volume.unproven).map(|end| bytes_between(end.lsn, *fork));
+        let at_least = flushed.map(|flushed| bytes_between(flushed, *fork)).filter(|bytes| *bytes > 0);
+        reported.lost_bytes = reported.lost_bytes.max(exact).max(at_least);
     }
 }
 
@@ -162,13 +171,10 @@ fn describe_failover(
     let forced = forced_promotion(record);
     let lossy = former.asynchronous || forced.is_some();
     let fork = parent.and_then(|entry| entry.parent).zip(record.fork_lsn).filter(|_| lossy);
-    let lost_bytes = match (lossy, fork, former.flushed) {
-        (false, ..) => Some(0),
-        (true, Some((_, fork)), Some(flushed)) => Some(bytes_between(flushed, fork)),
-        _ => None,
-    };
+    let seen = fork.zip(former.flushed).map(|((_, fork), flushed)| bytes_between(flushed, fork));
     let known = forced.and_then(|loss| loss.known_bytes).and_then(|bytes| i64::try_from(bytes).ok());
-    let lost_bytes = lost_bytes.max(known);
+    let lost_bytes =
+        if former.is_win_proven && !lossy { Some(0) } else { seen.max(known).filter(|bytes| *bytes > 0) };
     let code = match forced {
         Some(_) => FailoverCode::Forced,
         None => former.lost.map_or(FailoverCode::Elected, |(_, cause)| cause),

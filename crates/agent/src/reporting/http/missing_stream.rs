@@ -60,7 +60,7 @@ impl MissingStream {
 }
 
 /// Whether the leader in `record` has recently announced that it leads.
-fn leader_serves(view: &View, record: &Record, now: Instant) -> bool {
+pub(super) fn leader_serves(view: &View, record: &Record, now: Instant) -> bool {
     let Some(leader) = &record.leader else { return false };
     view.peers.get(&leader.name).is_some_and(|peer| {
         let announced = &peer.announcement;

@@ -9,6 +9,7 @@ use ha::{Decision, Instant, Reason, View};
 use serde_json::{Value, json};
 
 use super::findings::Findings;
+use super::first_join::FirstJoin;
 use super::metrics::AgentMetrics;
 use super::missing_stream::MissingStream;
 use super::readiness::{Readiness, known_record, readiness};
@@ -36,6 +37,7 @@ struct ShownDecision {
 struct ShownState {
     view: Option<(Instant, Arc<View>)>,
     streaming: MissingStream,
+    first_join: FirstJoin,
     decisions: VecDeque<ShownDecision>,
     findings: Findings,
     progress: Option<String>,
@@ -68,6 +70,7 @@ impl StatusHandle {
         let now = jiff::Timestamp::now();
         let mut shown = self.lock();
         shown.streaming.observe(&view, known_record(&view), clock::now());
+        shown.first_join.observe(&view, known_record(&view), clock::now());
         shown.view = Some((clock::now(), view));
         match shown.decisions.back_mut() {
             Some(last) if last.actions == actions && Reason::are_alike(&last.because, &because) => {
@@ -152,6 +155,9 @@ impl StatusHandle {
                 Readiness::Ready if self.lock().is_image_unchecked => {
                     Readiness::NotReady { why: "the new image's collations are not checked yet".to_owned() }
                 }
+                Readiness::Ready if self.lock().first_join.is_awaited() => Readiness::NotReady {
+                    why: "it streams, and is about to become a synchronous standby".to_owned(),
+                },
                 other => other,
             },
         }

@@ -9,6 +9,12 @@ fn because(reason: Reason) -> Decision {
     Decision { because: vec![reason], suspects: Some(Epoch(1)), ..Decision::default() }
 }
 
+fn electing() -> Decision {
+    because(Reason::Electing { epoch: Epoch(2), position: FORK })
+}
+
+const FORK: ha::Position = ha::Position { timeline: Timeline(1), lsn: Lsn(5000) };
+
 impl FailoverObserver {
     fn observe_at(&mut self, second: u64, view: &View, decision: &Decision) {
         self.observe(view, decision, seconds(second), Time(jiff::Timestamp::UNIX_EPOCH));
@@ -41,6 +47,7 @@ fn a_failover_lasts_from_the_last_announcement_until_the_gate_opens() {
     failovers.observe_at(10, &following, &Decision::default());
     failovers.observe_at(12, &following, &because(Reason::LeaderSilent { millis: 2000 }));
     failovers.observe_at(13, &following, &because(Reason::LeaderSilent { millis: 2500 }));
+    failovers.observe_at(13, &following, &electing());
     let promoted = view(won(false), primary(Gate::Closed));
     failovers.observe_at(14, &promoted, &Decision::default());
     assert_eq!(failovers.last(), None, "the gate is still closed");
@@ -107,11 +114,10 @@ fn unobserved_values_are_left_out() {
 #[test]
 fn a_forced_promotion_reports_the_known_loss() {
     let mut forced = won(false);
-    let kept = ha::Position { timeline: Timeline(1), lsn: Lsn(5000) };
     forced.data_loss = Some(DataLoss {
         epoch: Epoch(2),
         member: id(0),
-        kept,
+        kept: FORK,
         former: Some(id(1).name),
         known_bytes: Some(100),
     });
@@ -133,7 +139,31 @@ fn a_forced_promotion_reports_the_known_loss() {
     (later.epoch, later.timeline) = (Epoch(3), Timeline(3));
     later.remember_term(Some(Timeline(2)));
     let mut failovers = FailoverObserver::default();
-    failovers.observe_at(1, &following(false, 9000), &Decision::default());
+    failovers.observe_at(1, &following(false, 9000), &electing());
     failovers.observe_at(9, &view(later, primary(Gate::Open)), &Decision::default());
     assert_eq!(failovers.last().unwrap().lost_bytes, Some(0));
+}
+
+#[test]
+fn a_loss_of_zero_is_reported_only_if_it_is_proved() {
+    let mut unproven = electing();
+    unproven.because.push(Reason::NeedsUnprovenSeal);
+    let mut failovers = FailoverObserver::default();
+    failovers.observe_at(1, &following(false, 5000), &unproven);
+    failovers.observe_at(2, &view(won(false), primary(Gate::Open)), &Decision::default());
+    assert_eq!(failovers.last().unwrap().lost_bytes, None, "a volume may have gone back");
+
+    let mut failovers = FailoverObserver::default();
+    failovers.observe_at(1, &following(true, 5000), &electing());
+    let mut open = view(won(true), primary(Gate::Open));
+    failovers.observe_at(2, &open, &Decision::default());
+    assert_eq!(failovers.last().unwrap().lost_bytes, None, "the leader may have written more than it said");
+    for (unproven, lost) in [(true, None), (false, Some(0))] {
+        open.peers.extend([peer(1, |said| {
+            said.report = Some(ha::SealReport { sealed_below: Epoch(2), position: FORK });
+            said.volume.unproven = unproven;
+        })]);
+        failovers.observe_at(3, &open, &Decision::default());
+        assert_eq!(failovers.last().unwrap().lost_bytes, lost);
+    }
 }
