@@ -233,7 +233,7 @@ impl ModelState {
             MemberIndex::first(bound.electable).filter(|who| *who != MemberIndex::A).collect();
         let acks = bound.acks.min(u8::try_from(standbys.len()).unwrap_or(0));
         let record = ModelRecord {
-            may_commit_alone: false,
+            may_commit_alone: standbys.is_empty(),
             epoch: 1,
             leader: MemberIndex::A,
             boot: 1,

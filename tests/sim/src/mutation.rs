@@ -504,7 +504,7 @@ impl Mutation {
         .needing(Feature::Asynchronous)
         .needing(Feature::Pools)
         .standing_still(),
-        safety("acks-within-zone", "a commit waits only for as many standbys as the leader's zone has (§6)", |r, _| {
+        safety("acks-within-zone", "a commit waits only for as many standbys as the leader's node or zone has (§6)", |r, _| {
             r.switch_off(Rule::AckFromElsewhere);
         })
         .needing(Feature::Zones)

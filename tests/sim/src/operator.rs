@@ -150,7 +150,7 @@ impl World {
 
     /// Called after a user changed the settings. Each operator process sees the change after its own delay,
     /// and then writes it for the members. If the world models no operator, members get the change directly.
-    pub(crate) fn publish_settings(&mut self) {
+    pub fn publish_settings(&mut self) {
         let wanted = Rc::new(self.settings.clone());
         let now = self.now;
         let Some(all) = &mut self.operators else {

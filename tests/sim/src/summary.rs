@@ -56,7 +56,7 @@ impl Summary {
         let hours = seconds(self.sum(|outcome| outcome.simulated)) / 3600.0;
         format!(
             "{} seeds, {hours:.2} cluster-hours, {} events, {} commits, {} s without any, {} faults, \
-             {} elections, {} terms, {} failing seeds, {} left with one copy that waits for a human, \
+             {} elections, {} terms, {} failing seeds, {} that wait for a human, \
              {} forced promotions; {:.0} s of processor time, {:.1} cluster-hours per core-minute",
             self.outcomes.len(),
             self.sum(|outcome| outcome.events),

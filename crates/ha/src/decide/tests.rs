@@ -32,7 +32,7 @@ use crate::lost_record::kept;
 use crate::memory::Memory;
 use crate::promise::{Bootstrap, Promise};
 use crate::record::{LeaderId, Phase, Record};
-use crate::settings::Settings;
+use crate::settings::{Settings, WhenShort};
 use crate::types::{
     Boot, Epoch, Incarnation, Instant, Lsn, MemberId, MemberName, Position, Timeline, Version,
 };
@@ -211,6 +211,7 @@ fn i9_names_follow_only_a_record_that_was_read() {
     let mut kept = record();
     kept.electorates = vec![electorate(0, &[], 0)];
     let mut view = view(0, kept.clone(), postgres);
+    view.settings.when_short = WhenShort::Continue;
     let alone = Action::Server(ServerAction::SetNames { names: Names::Alone });
     assert!(first_decision(&view).actions.contains(&alone));
     view.record = RecordView::Unknown { why: "no answer".into() };

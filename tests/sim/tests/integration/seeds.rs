@@ -116,7 +116,11 @@ fn the_same_seed_is_the_same_world() {
 
 #[test]
 fn a_rule_that_is_switched_off_is_caught() {
-    for name in ["newest-electorate-only", "any-position", "single-change", "reply-before-flush"] {
+    let of_defaults = ["no-commit-guard", "continue-by-default", "new-cluster-opens-alone"];
+    for name in ["newest-electorate-only", "any-position", "single-change", "reply-before-flush"]
+        .into_iter()
+        .chain(of_defaults)
+    {
         let (rules, world_rules) = Mutation::named(name).expect("listed").rules();
         let caught =
             (1..=200).any(|n| run(n, rules, world_rules, SeedKind::default(), false).violation.is_some());

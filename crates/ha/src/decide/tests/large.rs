@@ -38,7 +38,7 @@ fn a_crashed_leader_waits_while_enough_standbys_are_sealing() {
 fn an_unproven_candidate_waits_for_a_voter_that_still_reads_its_log() {
     let wins_after = |sealing_until: u64| {
         let mut view = candidate(record(), at(1, 100), Some((Epoch(2), at(1, 100))));
-        (view.volume.was_proven, view.settings.compares_logs) = (false, true);
+        (view.volume.was_proven, view.settings.when_short) = (false, WhenShort::Continue);
         let mut memory = Memory::default();
         (0..1000).find(|second| {
             let sealing = *second <= sealing_until;
@@ -95,7 +95,7 @@ fn a_standby_joins_the_electorate_only_with_a_short_backlog() {
             sender.replayed = Some(Lsn((1 << 40) - (megabytes << 20)));
             sender.replay_lag_millis = replay_lag_millis;
         }
-        let alone = Record { electorates: vec![electorate(0, &[], 0)], ..record() };
+        let alone = Record { electorates: vec![electorate(0, &[], 0)], may_commit_alone: true, ..record() };
         let mut view = view(0, alone, Postgres::Primary(Box::new(leader)));
         hear(&mut view, sent_by(1));
         let mut memory = Memory::default();

@@ -1,7 +1,7 @@
 //! Tests of the default `whenShort: block`: who may commit alone, how long an election waits, and the order of a stop.
 
 use super::*;
-use crate::settings::{Forced, WhenShort};
+use crate::settings::Forced;
 use crate::volume::{Fault, VolumeNews};
 
 /// `pg-0` as a leader without standbys.

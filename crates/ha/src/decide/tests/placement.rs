@@ -1,7 +1,6 @@
 //! Tests of shared nodes and of `acrossZones`. A layout has one letter for each member's place, or `?` if it is unknown.
 
 use super::*;
-use crate::settings::WhenShort;
 
 fn place(view: &mut View, layout: &str, when_short: WhenShort) {
     let members = || layout.chars().zip(0..).map(|(zone, n)| (id(n).name, zone.to_string()));
