@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::decision::Refusal;
-use crate::settings::{Forced, WhenShort};
+use crate::settings::Forced;
 
 const PASSIVE: [Role; 2] = [Role::Reporting, Role::Shadow];
 

@@ -13,11 +13,12 @@ use crate::world::World;
 /// Gets the leader and the standbys, and returns what has gone wrong.
 type Drill = fn(&mut World, usize, &[usize]) -> Result<(), &'static str>;
 
-const IN_QUORUM_MODE: [Drill; 12] = [
+const IN_QUORUM_MODE: [Drill; 13] = [
     hung_leader,
     shared_stall,
     leader_hangs_longest,
     rolled_back_leader,
+    holders_return_late,
     leader_loses_wal,
     damaged_standby,
     damaged_winner,
@@ -40,7 +41,11 @@ pub(crate) fn run_drill(world: &mut World) {
     if standbys.is_empty() || !world.deployed_members().all(is_intact) {
         return;
     }
-    (world.settings.acks, world.settings.when_short) = (1, WhenShort::Continue);
+    world.settings.acks = 1;
+    if standbys.len() == 1 {
+        // Under `block`, the last of two members would serve nobody.
+        world.settings.when_short = WhenShort::Continue;
+    }
     world.publish_settings();
     // A standby that rejects connections makes some outcomes uncertain.
     for standby in world.members.iter_mut().filter_map(Member::standby_mut) {
@@ -126,6 +131,19 @@ fn rolled_back_leader(world: &mut World, leader: usize, standbys: &[usize]) -> R
     power_off(world, standbys, 15);
     world.roll_back(leader, snapshot);
     within(world, 45, |world| another_serves(world, leader)).ok_or("nobody replaces a rolled-back leader")
+}
+
+/// A rolled-back leader returns long before the members that have its last commits.
+fn holders_return_late(world: &mut World, leader: usize, standbys: &[usize]) -> Result<(), &'static str> {
+    world.settings.when_short = WhenShort::Block;
+    world.publish_settings();
+    wait(world, 5);
+    let snapshot = world.snapshot_of(leader).ok_or("no leader")?;
+    wait(world, 2);
+    power_off(world, &[leader], 1);
+    power_off(world, standbys, 60);
+    world.roll_back(leader, snapshot);
+    within(world, 120, |world| another_serves(world, leader)).ok_or("nobody replaces a rolled-back leader")
 }
 
 fn leader_loses_wal(world: &mut World, leader: usize, _: &[usize]) -> Result<(), &'static str> {
