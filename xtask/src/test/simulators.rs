@@ -25,6 +25,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::unstored-win", Tier::Check, "--with volumes --seeds 1 --from 2583"),
     ("protocol::late-switchover", Tier::Check, "--with volumes,asynchronous,proxies --seeds 1 --from 158"),
     ("protocol::zones", Tier::Check, "--with zones --seeds 40"),
+    ("protocol::needed-standby-diverges", Tier::Check, "--with zones,volumes --seeds 1 --from 1777"),
     ("protocol::logical", Tier::Check, "--with logical --seeds 60"),
     ("protocol::major-upgrades", Tier::Check, "--with upgrades --seeds 200"),
     ("protocol::major-upgrades-pools", Tier::Check, "--with upgrades,pools --seeds 40"),

@@ -12,7 +12,7 @@ use crate::decision::Reason;
 use crate::memory::Repair;
 use crate::record::LeaderId;
 use crate::rules::Rule;
-use crate::types::{Lsn, Position};
+use crate::types::{Lsn, MemberName, Position};
 use crate::view::{Standby, Stopped, Upstream};
 use crate::wait_reasons::Awaited;
 
@@ -219,7 +219,13 @@ pub(super) fn is_counted(ctx: &DecisionContext<'_>) -> bool {
 /// electorate go first, because the leader needs them to commit the epoch.
 fn may_rewind_before_commit(ctx: &mut DecisionContext<'_>) -> bool {
     let settings = &ctx.view.settings;
-    let before = ctx.electable_peers().filter(|name| **name < ctx.me().name).count();
+    let leader = ctx.record().leader.as_ref().map(LeaderId::member);
+    let needs_no_rewind = |name: &MemberName| {
+        ctx.fresh_peers()
+            .any(|said| said.member.name == *name && (said.leads.is_some() || said.streams_from == leader))
+    };
+    let before =
+        ctx.electable_peers().filter(|name| **name < ctx.me().name && !needs_no_rewind(name)).count();
     let turn = REWIND_STAGGER.saturating_mul(u32::try_from(before).unwrap_or(u32::MAX));
     let due = ctx.epoch_seen_at().after(settings.shrink_after * if is_needed(ctx) { 1 } else { 3 } + turn);
     if ctx.now < due {

@@ -101,8 +101,8 @@ impl World {
         }
         self.note_standby_of(new);
         self.judge_requested_switchover(&old, new);
-        self.judge_joint_change(m, swap.purpose, &old, new);
         let m = self.holder(m, new);
+        self.judge_joint_change(m, swap.purpose, &old, new);
         self.judge_system(m, swap.purpose, &old, new);
         if matches!(swap.purpose, Purpose::Win | Purpose::Force) {
             self.note_fork(m, new);
