@@ -7,7 +7,8 @@ mod proxy;
 
 use anyhow::{Context, Result, bail, ensure};
 use api::PostgresCluster;
-use api::names::labels;
+use api::names::{self, labels};
+use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
@@ -192,6 +193,13 @@ impl Cluster {
         Right("patch postgresclusters")
             .write(api.patch(&name, &PatchParams::default(), &Patch::Merge(patch)))
             .await
+    }
+
+    /// `None` if the Lease is missing or has no readable record.
+    pub(crate) async fn record(&self) -> Result<Option<ha::Record>, CallError> {
+        let lease =
+            Right("get leases").call(self.api::<Lease>().get_opt(&names::lease(&self.name()))).await?;
+        Ok(lease.and_then(|lease| serde_json::from_str(lease.annotations().get(labels::RECORD)?).ok()))
     }
 
     /// The pods of the members.

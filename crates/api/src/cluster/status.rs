@@ -468,8 +468,8 @@ pub struct LastFailover {
     /// Time from the first sign of a failure until the new primary accepted writes, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub duration_ms: Option<i64>,
-    /// Bytes of acknowledged WAL that were lost. In mode `quorum`, this is 0 unless the promotion was forced.
-    /// In mode `async` and after a forced promotion, only the known loss is counted.
+    /// Bytes of acknowledged WAL that were lost. 0 means that the election proved that nothing was lost. Any
+    /// other number counts only the known loss. It is absent if neither is known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_bytes: Option<i64>,
 }

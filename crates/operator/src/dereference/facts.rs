@@ -443,14 +443,9 @@ pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some())
 }
 
-/// The leader gives up the increase for zones when a standby leaves, so nothing has to preserve it.
+/// The leader gives up the increase for nodes and zones when a standby leaves, so nothing has to preserve it.
 fn required_acks(cluster: &PostgresCluster, electorate: &ha::Electorate) -> u32 {
-    let durability = &cluster.spec.durability;
-    if durability.across_zones {
-        electorate.acks.min(durability.acks.unsigned_abs())
-    } else {
-        electorate.acks
-    }
+    electorate.acks.min(cluster.spec.durability.acks.unsigned_abs())
 }
 
 /// A member keeps its last zone while its pod is gone or its Node cannot be read. Otherwise one failed

@@ -1,8 +1,11 @@
 //! The condition `NodeShared`. It only informs, because a Kubernetes with one node must work too.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use api::conditions::{reasons, types};
+use api::{
+    WhenShort,
+    conditions::{reasons, types},
+};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, pods::PodFacts};
@@ -17,7 +20,11 @@ pub(super) fn node_shared(observed: &ObservedCluster) -> Option<WantedCondition>
     let mut findings: Vec<String> = members
         .iter()
         .filter(|(_, pods)| pods.len() > 1)
-        .map(|(node, pods)| format!("{} share the node {node}, so they fail together", pods.join(", ")))
+        .map(|(node, pods)| {
+            let elsewhere = members.values().flatten().filter(|pod| !pods.contains(pod)).count();
+            let effect = describe_loss(observed, pods, elsewhere).unwrap_or("so they fail together");
+            format!("{} share the node {node}, {effect}", pods.join(", "))
+        })
         .collect();
     let reason = if findings.is_empty() { reasons::PROXIES_TOGETHER } else { reasons::MEMBERS_TOGETHER };
     let proxies = group_by_node(objects.proxy.iter().flat_map(|proxy| &proxy.pods));
@@ -33,6 +40,25 @@ pub(super) fn node_shared(observed: &ObservedCluster) -> Option<WantedCondition>
             findings.join("; ")
         );
         WantedCondition::new(types::NODE_SHARED, true, reason, message)
+    })
+}
+
+/// Says what the loss of the node with the members `lost` would mean now. `None` while there is no leader.
+fn describe_loss(observed: &ObservedCluster, lost: &[String], elsewhere: usize) -> Option<&'static str> {
+    let (record, facts) = (observed.objects.known_record()?, &observed.facts);
+    let has_leader = lost.contains(facts.leadership.leader()?);
+    let left: BTreeSet<_> = record.voters().filter(|it| !lost.contains(&it.name.0)).cloned().collect();
+    let can_elect =
+        elsewhere > 0 && (facts.is_async || record.electorates.iter().all(|it| it.satisfied_by(&left)));
+    let acks = observed.cluster.spec.durability.acks.unsigned_abs() as usize;
+    Some(if has_leader && !can_elect {
+        "whose loss would stop writes, and would lose commits unless its volumes return"
+    } else if has_leader && facts.is_async {
+        "whose loss would lose the last commits, because they wait for no standby"
+    } else if facts.when_short == WhenShort::Block && !facts.is_async && elsewhere <= acks {
+        "whose loss would lose no commit, but would stop writes until enough standbys are back"
+    } else {
+        "whose loss would neither lose a commit nor stop writes for long"
     })
 }
 

@@ -84,6 +84,28 @@ fn in_zones(zones: &[&str], standbys: &[u8], acks: u32) -> ObservedObjects {
 }
 
 #[test]
+fn a_shared_node_says_whether_its_loss_would_stop_writes_or_lose_commits() {
+    let (block, go_on) = ("  durability: {whenShort: block}", "  durability: {whenShort: continue}");
+    for (spec, nodes, standbys, acks, words) in [
+        (block, &["a", "a", "a"][..], &[1, 2][..], 1, "would lose commits unless"),
+        (block, &["a", "a", "b"][..], &[1, 2][..], 1, "would lose commits unless"),
+        (block, &["a", "a", "b"][..], &[1, 2][..], 2, "lose no commit, but would stop writes"),
+        (block, &["a", "b", "b"][..], &[1, 2][..], 1, "lose no commit, but would stop writes"),
+        (block, &["a", "b", "b", "c"][..], &[1, 2, 3][..], 1, "neither"),
+        (go_on, &["a", "a", "b"][..], &[1, 2][..], 2, "neither"),
+    ] {
+        let found = describe("NodeShared", spec, &in_zones(nodes, standbys, acks));
+        assert!(found.contains(words), "{spec} {nodes:?} {acks}: {found}");
+    }
+}
+
+/// Otherwise a roll-out would delete a standby that commits still wait for.
+#[test]
+fn acknowledgements_that_were_raised_for_nodes_need_not_be_preserved() {
+    assert_eq!(observe("", &in_zones(&["a", "a", "b"], &[1, 2], 2)).facts.acks, 1);
+}
+
+#[test]
 fn the_record_decides_whether_a_zone_may_be_lost() {
     for (spec, zones, standbys, acks, status, words) in [
         ("", &["a", "b", "c"][..], &[1, 2][..], 1, "True", "zone a"),

@@ -93,7 +93,11 @@ pub(crate) async fn promote(connection: &Connection, arguments: &cli::MemberOper
     let member = &arguments.name;
     let cluster = connection.cluster_of_member(member).await?;
     // The epoch is read before the question, so the request expires if a leader is elected meanwhile.
-    let epoch = current_epoch(&cluster.object)?;
+    // The status shows only epochs in which a leader has served, and a new resource on old volumes has seen none.
+    let epoch = match cluster.record().await?.filter(|record| record.leader.is_some()) {
+        Some(record) => ensure_operated(&cluster.object).map(|()| record.epoch.0)?,
+        None => current_epoch(&cluster.object)?,
+    };
     // The status may be stale, so only the members can refuse.
     if members::has_status(&cluster.object, types::READY, "True") {
         terminal::note(&format!(

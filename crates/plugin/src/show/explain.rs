@@ -6,11 +6,9 @@ mod upgrade;
 
 use anyhow::Result;
 use api::conditions::types;
-use api::names::{self, labels};
 use api::{PoolRole, PostgresCluster};
 use console::style;
 use ha::{Postgres, Record};
-use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
 use serde::Serialize;
@@ -22,7 +20,6 @@ use crate::cli::{self, Format};
 use crate::connection::Connection;
 use crate::members;
 use crate::outcome::Outcome;
-use crate::rights::Right;
 use crate::terminal::{self, plain};
 
 #[derive(Serialize)]
@@ -35,6 +32,9 @@ struct Explanation {
     #[serde(skip)]
     outcome: Outcome,
     summary: String,
+    /// What the loss of a node with several members would mean. Only while there is a leader.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    nodes: Option<String>,
     /// What the loss of a zone would mean. Only while there is a leader.
     #[serde(skip_serializing_if = "Option::is_none")]
     zones: Option<String>,
@@ -59,9 +59,7 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
     if let Some(error) = agents.forbidden.take() {
         return Err(error.into());
     }
-    let lease =
-        Right("get leases").call(cluster.api::<Lease>().get_opt(&names::lease(&cluster.name()))).await?;
-    let record = lease.and_then(|lease| serde_json::from_str(lease.annotations().get(labels::RECORD)?).ok());
+    let record = cluster.record().await?;
     let explanation = explain(&cluster.object, record.as_ref(), &pods, &agents);
     match arguments.output {
         Format::Json | Format::Yaml => terminal::print_data(arguments.output, &explanation)?,
@@ -144,13 +142,12 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
             }),
         name,
     };
-    let zones = leader
-        .as_ref()
-        .and(members::condition(cluster, types::SURVIVES_ZONE_LOSS))
-        .map(|it| it.message.clone());
+    let [nodes, zones] = [types::NODE_SHARED, types::SURVIVES_ZONE_LOSS]
+        .map(|type_| leader.as_ref().and(members::condition(cluster, type_)).map(|it| it.message.clone()));
     Explanation {
         members: members::names(cluster).into_iter().map(member).collect(),
         summary,
+        nodes,
         zones,
         leader,
         accepts_writes,
@@ -231,6 +228,7 @@ fn describe(report: &AgentReport) -> String {
 
 fn text(explanation: &Explanation) -> String {
     let mut lines = vec![plain(&explanation.summary)];
+    lines.extend(explanation.nodes.iter().map(|nodes| format!("Nodes: {}.", plain(nodes))));
     lines.extend(explanation.zones.iter().map(|zones| format!("Zones: {}.", plain(zones))));
     for member in &explanation.members {
         lines.push(format!("\n{}: {}", style(plain(&member.name)).bold(), plain(&member.now)));

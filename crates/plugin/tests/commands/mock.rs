@@ -63,6 +63,7 @@ fn page(ordinal: u64) -> Value {
 fn lease() -> Value {
     let mut record = json!(ha::Record::uninitialised(""));
     record["leader"] = json!({"name": "pg-0", "podUid": "", "boot": "1", "incarnation": "0", "node": ""});
+    record["epoch"] = json!(1);
     record["electorates"] = json!([ha::Electorate::new(id(0), [id(1), id(2)].into(), 1)]);
     json!({"metadata": {"annotations": {(labels::RECORD): record.to_string()}}})
 }

@@ -131,3 +131,36 @@ fn a_faulty_volume_shows_without_the_operator() {
     assert!(mock.expect(3, "status", "an I/O error").contains("faulty volume"));
     assert!(!mock.expect(3, "explain", "an I/O error").contains("If it were lost"));
 }
+
+#[test]
+fn a_promotion_names_the_recorded_epoch_even_if_no_leader_has_served_in_it() {
+    for shown in [json!(0), json!(null)] {
+        let mut mock = with_one_survivor(15_000);
+        mock.cluster["status"]["epoch"] = shown;
+        mock.cluster["status"]["conditions"][0]["status"] = json!("False");
+        // The mock does not keep the annotation.
+        mock.expect(1, "promote pg-2 --allow-data-loss --yes", "removed the annotation");
+        let patch = mock.patches.lock().unwrap()[0].clone();
+        let request = patch["metadata"]["annotations"]["matriarch.dev/promote"].as_str().unwrap();
+        assert!(request.contains(r#""epoch":1"#), "{request}");
+    }
+}
+
+#[test]
+fn the_loss_of_a_shared_node_is_explained_as_in_the_condition() {
+    let mut mock = Mock::healthy();
+    let shared = json!({"type": "NodeShared", "status": "True", "reason": "MembersTogether",
+        "message": "pg-0, pg-1 share the node a", "lastTransitionTime": "2026-12-24T15:30:00Z"});
+    mock.cluster["status"]["conditions"].as_array_mut().unwrap().push(shared);
+    mock.expect(0, "explain", "Nodes: pg-0, pg-1 share the node a.");
+}
+
+#[test]
+fn an_unknown_loss_is_not_shown_like_none() {
+    let mut mock = Mock::healthy();
+    mock.cluster["status"]["lastFailover"] =
+        json!({"to": "pg-0", "reason": "why", "at": "2026-12-24T15:30:00Z"});
+    mock.expect(0, "status", "to pg-0, loss unknown: why");
+    mock.cluster["status"]["lastFailover"]["lostBytes"] = json!(0);
+    mock.expect(0, "status", "to pg-0: why");
+}

@@ -1,7 +1,8 @@
 //! Stops a cluster whose spec has `instances: 0`.
 //!
-//! The first member (ordinal 0) becomes the leader, then the standbys stop, and the leader stops last. This
-//! leaves the newest data on the first member, so the cluster can start again with any number of members.
+//! The first member (ordinal 0) becomes the leader. If it may commit alone, the standbys stop, and the leader
+//! stops last. Otherwise all pods end together, and the standbys stream until the leader has stopped: without
+//! them, a commit would wait for ever and prevent a clean stop.
 //! Spares leave like other standbys. Passive members stop at once.
 
 use std::{collections::BTreeSet, time::Duration};
@@ -62,8 +63,11 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
     if !standbys.is_empty() && facts.members.get(&first).is_some_and(|member| !member.ready) {
         return keep_standbys(format!("{first} becomes the primary"));
     }
-    if facts.when_short == WhenShort::Continue && !facts.in_any_electorate.is_empty() {
-        return keep_standbys("the primary stops waiting for its standbys".to_owned());
+    if !facts.in_any_electorate.is_empty() {
+        return match facts.when_short {
+            WhenShort::Continue => keep_standbys("the primary stops waiting for its standbys".to_owned()),
+            WhenShort::Block => step(0, format!("{first} ends, and then its standbys")),
+        };
     }
     let mut others = facts.all_members().filter(|(pod, _)| **pod != first);
     if others.any(|(_, member)| member.terminating_for < STANDBY_STOP_TIMEOUT) {
@@ -86,8 +90,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_member_leads_and_stops_last_and_all_stay_in_the_plan() {
+    fn with_block_no_standby_ends_before_the_leader() {
+        let mut facts = ClusterFacts { instances: 0, when_short: WhenShort::Block, ..healthy(3) };
+        assert_eq!(decide_stop(&facts).replicas, 0);
+        facts.leadership = Leadership::of("pg-2", true);
+        assert_eq!(decide_stop(&facts).replicas, 3, "the switchover comes first");
+    }
+
+    #[test]
+    fn with_continue_the_first_member_leads_and_stops_last_and_all_stay_in_the_plan() {
         let mut facts = ClusterFacts { instances: 0, leadership: Leadership::of("pg-2", true), ..healthy(3) };
+        facts.when_short = WhenShort::Continue;
         let step = |facts: &mut ClusterFacts| {
             let plan = make_plan(facts, &Targets::of_default_pool("new", None));
             assert_eq!(

@@ -31,12 +31,13 @@ pub(super) fn of_one(overview: &Overview) -> String {
     }
     let failover = overview.last_failover.as_ref().map_or("none".to_owned(), |last| {
         let duration = last.duration_ms.map(|millis| format!(", {millis} ms")).unwrap_or_default();
-        let lost = last
-            .lost_bytes
-            .filter(|lost| *lost > 0)
-            .map(|lost| format!(", {} of WAL lost", bytes(lost.unsigned_abs())));
+        let lost = match last.lost_bytes {
+            Some(0) => String::new(),
+            Some(lost) => format!(", {} of WAL lost", bytes(lost.unsigned_abs())),
+            None => ", loss unknown".to_owned(),
+        };
         let (at, from) = (moment::write(last.at.0), cell(last.from.as_ref()));
-        plain(&format!("{at}, {from} to {}{duration}{}: {}", last.to, lost.unwrap_or_default(), last.reason))
+        plain(&format!("{at}, {from} to {}{duration}{lost}: {}", last.to, last.reason))
     });
     lines.push(format!("\nLast failover   {failover}"));
     lines.extend(tuning_lines(&overview.members));
