@@ -34,6 +34,27 @@ tests:
       - expr: *firing
         eval_time: 1m
         exp_samples: [{labels: '{alertname="MatriarchNoLeader"}', value: 1}]
+  - name: MatriarchElectionWaits
+    interval: 1m
+    input_series:
+      - {series: matriarch_operator_leading, values: 1x60}
+      - {series: 'matriarch_agent_election_awaits{namespace="a",postgres_cluster="pg",pod="pg-1",member="pg-2"}', values: 1x60}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 30s
+        exp_samples: []
+      - expr: *firing
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="MatriarchElectionWaits"}', value: 1}]
+    alert_rule_test:
+      - alertname: MatriarchElectionWaits
+        eval_time: 1m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: a, postgres_cluster: pg, pod: pg-1, member: pg-2}
+            exp_annotations:
+              summary: a/pg elects no leader until pg-2 is back
+              description: "If it cannot return, give up the commits that only it may have: kubectl matriarch promote pg-1 -n a --allow-data-loss"
+              runbook_url: docs/alerts.md#matriarchelectionwaits
   - name: MatriarchCommitsWait
     interval: 1m
     input_series:

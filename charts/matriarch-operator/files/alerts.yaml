@@ -10,6 +10,15 @@ groups:
         annotations:
           summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} is not known to accept writes"
           runbook_url: docs/alerts.md#matriarchnoleader
+      - alert: MatriarchElectionWaits
+        expr: >-
+          max by (namespace, postgres_cluster, pod, member) (matriarch_agent_election_awaits) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.namespace }}/{{ $labels.postgres_cluster }} elects no leader until {{ $labels.member }} is back"
+          description: "If it cannot return, give up the commits that only it may have: kubectl matriarch promote {{ $labels.pod }} -n {{ $labels.namespace }} --allow-data-loss"
+          runbook_url: docs/alerts.md#matriarchelectionwaits
       - alert: MatriarchCommitsWait
         expr: >-
           max by (namespace, postgres_cluster) (matriarch_agent_commit_stall_seconds) >= 15

@@ -96,7 +96,7 @@ pub mod reasons {
     pub const WRITABLE: &str = "Writable";
     /// No member leads.
     pub const NO_MASTER: &str = "NoMaster";
-    /// The first primary is being created.
+    /// The first primary is being created, or waits for its first standby.
     pub const INITIALISING: &str = "Initialising";
     /// The first primary cannot be created until a user corrects a problem.
     pub const CANNOT_INITIALISE: &str = "CannotInitialise";

@@ -30,6 +30,7 @@ mod conditions;
 mod events;
 mod failover;
 mod first_primary;
+mod first_standby;
 mod image_conditions;
 mod import;
 mod inputs;

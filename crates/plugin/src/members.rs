@@ -51,7 +51,10 @@ pub(crate) fn has_status(cluster: &PostgresCluster, type_: &str, status: &str) -
 /// Whether the cluster has no data yet, and is to import it.
 pub(crate) fn awaits_import(cluster: &PostgresCluster) -> bool {
     cluster.spec.bootstrap.import.is_some()
-        && cluster.status.as_ref().is_some_and(|it| it.phase == Some(api::Phase::Initialising))
+        && cluster
+            .status
+            .as_ref()
+            .is_some_and(|it| it.phase == Some(api::Phase::Initialising) && it.system_identifier.is_none())
 }
 
 /// Whether the operator has acted on the current spec.

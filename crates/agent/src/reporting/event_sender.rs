@@ -34,6 +34,10 @@ impl EventSender {
         Self { events, config: config.clone() }
     }
 
+    pub(super) fn namespace(&self) -> &str {
+        &self.config.namespace
+    }
+
     pub(crate) fn send_act_succeeded(&self, act: SlotAct, cluster_uid: &str) {
         let (reason, note) = match act {
             SlotAct::Protocol(kind) => match kind {

@@ -1,4 +1,4 @@
-//! Limits how often the status shows new progress in creating the first primary, because each update is a
+//! Limits how often the status shows new progress while no leader serves, because each update is a
 //! write to the API server (K19).
 
 use std::time::Duration;

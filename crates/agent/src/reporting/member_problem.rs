@@ -11,6 +11,7 @@
 //! Problems that end within seconds are left out. The text is not updated if only its numbers change, because
 //! each update is a write to the API server (K19).
 
+pub(super) mod awaited_voters;
 pub(super) mod commit_stall;
 pub(super) mod volume_fault;
 

@@ -14,7 +14,7 @@ use super::http::{Findings, StatusHandle};
 use super::init_progress::InitProgress;
 use super::long_recovery::LongRecovery;
 use super::member_problem::commit_stall::CommitStall;
-use super::member_problem::{Failing, LastingProblem, Problem, Symptoms, volume_fault};
+use super::member_problem::{Failing, LastingProblem, Problem, Symptoms, awaited_voters, volume_fault};
 use crate::acts::act_slot::EndedAct;
 use crate::acts::shadow::report::ShadowReport;
 use crate::backups::archive_state::Archiving;
@@ -147,11 +147,15 @@ impl Reporter {
         };
         self.status.metrics().observe_commit_stall(self.commit_stall.observe(&view.postgres, now));
         let is_underway = !readiness.is_ready() && failing.is_none();
-        let (problem, fault) =
-            (self.commit_stall.add_to(self.problem.observe(seen, now)), decision.volume.fault);
+        let awaited = awaited_voters::find(decision);
+        self.status.metrics().observe_awaited_members(awaited);
+        let problem = self.commit_stall.add_to(self.problem.observe(seen, now));
+        let problem =
+            awaited_voters::add_to(problem, awaited, &view.member.name, self.event_sender.namespace());
+        let fault = decision.volume.fault;
         self.status.metrics().observe_volume_fault(fault);
         let notes = MemberNotes {
-            progress: self.init_progress.observe(progress.filter(|_| is_initialising), now),
+            progress: self.init_progress.observe(progress, now),
             recovering: self.long_recovery.observe(&view.postgres, is_underway, now),
             ..findings.notes(volume_fault::add_to(problem, view, fault, volume_silence, &size_field))
         };

@@ -28,6 +28,8 @@ pub enum ProblemCode {
     NotHeard,
     /// The member's volume hangs, fails or holds damaged data.
     VolumeFaulty,
+    /// The member could be elected, but waits without a limit for one that may have later commits.
+    ElectionWaits,
     /// The member leads, and commits wait because too few standbys acknowledge WAL.
     CommitsWait,
     /// An operation keeps failing or is blocked, such as a start, a clone or a restore.

@@ -343,8 +343,8 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
-    /// The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `CommitsWait`, `OperationFails`, `PostgresExits`, `NotReady`,
-    /// `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
+    /// The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `ElectionWaits`, `CommitsWait`, `OperationFails`,
+    /// `PostgresExits`, `NotReady`, `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub problem_code: Option<ProblemCode>,
@@ -353,7 +353,7 @@ pub struct MemberStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub volume_fault: Option<super::VolumeFault>,
-    /// How far the member has come in creating the first primary, for example in a restore.
+    /// How far the member has come with a restore or a clone. Only while no member accepts writes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub progress: Option<String>,

@@ -1,16 +1,16 @@
 //! The conditions of a PostgresCluster: one function for each.
 
 use api::{
-    RefusalCode,
+    RefusalCode, WhenShort,
     conditions::{reasons, types},
     parameters::hba,
 };
 use kubernetes::{conditions::WantedCondition, nodes::NodeLookup};
 
 use super::{
-    agent_revision, backup, image_conditions, import, inputs::StatusInputs, logical_slots, major_upgrade,
-    node_shared, passwords, pools, proxy, proxy_outdated, ready::ready, restore, storage_low, volume_fault,
-    zone_loss,
+    agent_revision, backup, first_standby, image_conditions, import, inputs::StatusInputs, logical_slots,
+    major_upgrade, node_shared, passwords, pools, proxy, proxy_outdated, ready::ready, restore, storage_low,
+    volume_fault, zone_loss,
 };
 use crate::{
     build::{plan::actions::Progress, secrets::template},
@@ -210,15 +210,28 @@ pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
             "there is no primary yet",
         );
     };
+    if first_standby::is_on_its_way(inputs) {
+        let message = "the first standbys are being made";
+        return WantedCondition::new(types::QUORUM_AVAILABLE, false, reasons::INITIALISING, message);
+    }
     let (has_quorum, message) = if record.is_some_and(ha::Record::has_lease) {
         let ready = facts.in_current_electorate.iter().filter(|pod| facts.is_ready(pod)).count();
         let message = format!("asynchronous: {ready} standbys stream, a commit waits for none");
         (ready > 0 || facts.wanted_electable().len() == 1, message)
     } else if current.members.is_empty() && facts.wanted_electable().len() > 1 {
         // The spec asks for standbys, but none is in the electorate, so losing the leader loses data.
-        let message =
-            "the leader has no synchronous standby: a failover is not possible until a standby streams";
-        (false, message.to_owned())
+        let cause = match facts.when_short {
+            _ if !inputs.commits_alone() => "",
+            WhenShort::Continue => ", and commits alone because durability.whenShort is continue",
+            WhenShort::Block if record.is_some_and(|it| it.may_commit_alone) => {
+                ", and commits alone because it was promoted by force or was the only member"
+            }
+            WhenShort::Block => ", and commits alone",
+        };
+        let message = format!(
+            "the leader has no synchronous standby{cause}: a failover is not possible until a standby streams"
+        );
+        (false, message)
     } else {
         let ready = current.members.iter().filter(|member| facts.is_ready(&member.name.0)).count();
         let (all, needed) = (current.members.len(), current.acks as usize);

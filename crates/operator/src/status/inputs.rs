@@ -204,6 +204,16 @@ impl<'a> StatusInputs<'a> {
             .then(|| format!("{leader} leads, but {problem}"))
     }
 
+    /// Whether the leader acknowledges commits that no standby has, although the spec provides for standbys.
+    pub(super) fn commits_alone(&self) -> bool {
+        let ObservedCluster { objects, facts, .. } = self.observed;
+        let current = objects.known_record().and_then(ha::Record::current_electorate);
+        facts.leadership.accepts_writes()
+            && !facts.is_async
+            && facts.wanted_electable().len() > 1
+            && current.is_some_and(|electorate| electorate.members.is_empty())
+    }
+
     /// Names the fields of the spec that have no effect until a user replaces the members.
     pub(super) fn ignored_fields(&self) -> Option<String> {
         super::agent_revision::find_ignored(&self.observed.cluster, self.choices.as_ref()?)

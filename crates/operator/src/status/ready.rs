@@ -1,12 +1,13 @@
 //! The phase and the condition `Ready`.
 
-use api::Phase;
 use api::conditions::{reasons, types};
+use api::{Phase, ProblemCode};
 use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
 
 use super::{
-    conditions::problem, failover, first_primary::first_primary, inputs::StatusInputs, restore, volume_fault,
+    conditions::problem, failover, first_primary::first_primary, first_standby, inputs::StatusInputs,
+    restore, volume_fault,
 };
 use crate::build::plan::actions::Progress;
 use crate::dereference::ObservedCluster;
@@ -40,6 +41,7 @@ pub(super) fn phase(inputs: &StatusInputs<'_>) -> Phase {
         }
         Leadership::Led { .. } if inputs.leader_doubt().is_some() => Phase::Degraded,
         Leadership::Led { writable: false, .. } if facts.members.is_empty() => Phase::Stopped,
+        Leadership::Led { .. } if first_standby::is_initialising(inputs) => Phase::Initialising,
         Leadership::Led { writable: false, .. } => Phase::FailingOver,
         Leadership::Led { writable: true, .. } => phase_while_serving(inputs),
     }
@@ -143,7 +145,7 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
         let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
         return WantedCondition::new(types::READY, false, reasons::UPGRADING, message);
     }
-    if let Some(not_ready) = volume_fault::not_ready(inputs) {
+    if let Some(not_ready) = waiting_election(inputs).or_else(|| volume_fault::not_ready(inputs)) {
         return not_ready;
     }
     if let Some(message) = inputs.commit_stall() {
@@ -153,7 +155,9 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
         return WantedCondition::unknown(types::READY, reasons::UNKNOWN, message);
     }
     if facts.leadership.accepts_writes() {
-        let message = format!("{name} accepts writes in epoch {epoch}");
+        let alone =
+            if inputs.commits_alone() { ", and commits alone until a standby has joined" } else { "" };
+        let message = format!("{name} accepts writes in epoch {epoch}{alone}");
         let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
         return restore::skipped::not_ready(inputs.observed).unwrap_or(ready);
     }
@@ -166,9 +170,20 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
         let message = format!("the pod of the leader {name} is gone, {next}");
         return WantedCondition::new(types::READY, false, reasons::NO_MASTER, message);
     }
+    if let Some(not_ready) = first_standby::not_ready(inputs) {
+        return not_ready;
+    }
     let why = problem(inputs, &name.0).map(|why| format!(": {why}")).unwrap_or_default();
     let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
     WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
+}
+
+/// Repeats the report of a candidate that waits without a limit, which names the remedies.
+fn waiting_election(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
+    let mut members = inputs.reported_members().iter();
+    let why = members.find(|it| it.problem_code == Some(ProblemCode::ElectionWaits))?.problem.as_ref()?;
+    (!inputs.observed.facts.leadership.accepts_writes())
+        .then(|| WantedCondition::new(types::READY, false, reasons::NO_MASTER, why.clone()))
 }
 
 /// Whether enough members of every electorate are ready for a safe election (I4). In asynchronous mode one

@@ -15,6 +15,7 @@ mod common;
 mod copies;
 mod databases;
 mod dry_run;
+mod durability;
 mod fake_api;
 mod import;
 mod leadership;

@@ -270,6 +270,9 @@ fn a_forced_promotion_is_reported_and_an_unreadable_one_leaves_the_spec_valid() 
     let mut it = asking(3);
     let passed = it.expect(Reason::InProgress, "pg-1").settings.promote.unwrap();
     assert_eq!((passed.member.as_str(), passed.epoch), ("pg-1", 3));
+    let mut after_power_cut = asking(3);
+    after_power_cut.objects.pods = (0..2).map(|ordinal| crate::common::member_pod(ordinal, false)).collect();
+    assert!(after_power_cut.expect(Reason::InProgress, "pg-1").settings.promote.is_some());
     it.lead(1, 4);
     it.record["history"] = json!([{"epoch": 4, "timeline": 4}]);
     it.record["dataLoss"] = json!({"epoch": 4, "kept": ha::Position { timeline: ha::Timeline(3), lsn: ha::Lsn(1) },

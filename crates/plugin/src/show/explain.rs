@@ -3,6 +3,7 @@
 mod losses;
 mod reasons;
 mod upgrade;
+mod waits;
 
 use anyhow::Result;
 use api::conditions::types;
@@ -86,6 +87,10 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
         _ if cluster.spec.instances == 0 && leader.is_none() => "The cluster is stopped, so nobody is elected.".to_owned(),
         Some(situation) => record
             .and_then(|record| upgrade::describe_pause(cluster, record, evidence))
+            .or_else(|| {
+                waits::describe(agents, &cluster.namespace().unwrap_or_default())
+                    .filter(|_| evidence.serving_member().is_none())
+            })
             .unwrap_or_else(|| summarise(situation, evidence, &unknown)),
         None if is_standby_site => "This is the standby site, so nobody is elected; see docs/standby-sites.md.".to_owned(),
         None if record.is_some() => "The cluster has had no leader yet; the first primary is being made.".to_owned(),

@@ -164,3 +164,26 @@ fn an_unknown_loss_is_not_shown_like_none() {
     mock.cluster["status"]["lastFailover"]["lostBytes"] = json!(0);
     mock.expect(0, "status", "to pg-0: why");
 }
+
+#[test]
+fn an_election_that_waits_without_a_limit_names_the_member_and_the_command() {
+    for is_limited in [false, true] {
+        let mut mock = with_one_survivor(15_000);
+        let waits =
+            json!(ha::Reason::AwaitsVoters { voters: vec![ha::MemberName("pg-1".into())], is_limited });
+        mock.agents.get_mut(&2).unwrap()["decisions"][0]["because"].as_array_mut().unwrap().push(waits);
+        let text = mock.expect(3, "explain", "The election waits for pg-1,");
+        assert_eq!(text.contains("promote pg-2 -n default --allow-data-loss"), !is_limited, "{text}");
+    }
+}
+
+#[test]
+fn a_leader_says_whether_it_waits_for_its_first_standby_or_commits_alone() {
+    let mut mock = Mock::healthy();
+    mock.agents.get_mut(&0).unwrap()["decisions"][0]["because"] = json!([ha::Reason::CommitsAlone]);
+    mock.expect(0, "explain", "it commits alone until");
+    let leader = mock.agents.get_mut(&0).unwrap();
+    leader["decisions"][0]["because"] = json!([ha::Reason::Waiting { what: ha::Awaited::Acknowledgers }]);
+    leader["view"]["postgres"]["gate"] = json!("closed");
+    assert!(!mock.expect(3, "explain", "pg-0 leads, and accepts writes once").contains("election"));
+}

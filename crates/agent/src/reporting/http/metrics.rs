@@ -6,7 +6,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use api::{BackupStatus, LogicalSlotStatus};
-use ha::{Gate, Lsn, Postgres, RecordView, View};
+use ha::{Gate, Lsn, MemberName, Postgres, RecordView, View};
 use jiff::Timestamp;
 use postgres::files::volume::VolumeSpace;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
@@ -127,6 +127,9 @@ pub struct AgentMetrics {
     lag: Gauge,
     commit_stall: Gauge,
     volume_fault: Family<[(&'static str, String); 1], Gauge>,
+    awaited: Family<[(&'static str, String); 1], Gauge>,
+    /// The members for which `awaited` currently has a value.
+    shown_awaited: Arc<Mutex<Vec<MemberName>>>,
     peers: Gauge,
     lowered: Gauge,
     foreign: Gauge,
@@ -167,6 +170,11 @@ impl Default for AgentMetrics {
                 "commit_stall_seconds",
                 "the leader: for how long too few standbys have acknowledged WAL, so that commits wait",
             ),
+            awaited: metrics.gauge(
+                "election_awaits",
+                "a candidate, by member: 1 while its election waits for that member without a limit",
+            ),
+            shown_awaited: Arc::default(),
             peers: metrics
                 .gauge("peers_heard", "members heard on the peer channel within the detection time"),
             lowered: metrics.gauge(
@@ -315,6 +323,17 @@ impl AgentMetrics {
             self.volume_fault
                 .get_or_create(&[("fault", format!("{fault:?}"))])
                 .set((found == Some(fault)).into());
+        }
+    }
+
+    pub fn observe_awaited_members(&self, members: &[MemberName]) {
+        let mut shown = self.shown_awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        if *shown != members {
+            self.awaited.clear();
+            for member in members {
+                self.awaited.get_or_create(&[("member", member.0.clone())]).set(1);
+            }
+            *shown = members.to_vec();
         }
     }
 

@@ -6,6 +6,10 @@ pub(super) fn sentence(reason: &Reason) -> Option<String> {
     Some(match reason {
         Reason::Following { leader, .. } => format!("it follows {}", leader.name),
         Reason::Leading { .. } => "it leads".to_owned(),
+        Reason::CommitsAlone => {
+            "it commits alone until a standby has joined, because it was promoted by force or was the only member"
+                .to_owned()
+        }
         Reason::RecordUnknown { why } => {
             format!("it cannot read the cluster's Lease, which an election needs: {why}")
         }

@@ -1,0 +1,71 @@
+//! Tests what the status says while a cluster has too few copies to commit or to elect.
+
+use api::{Phase, PostgresCluster};
+use operator::dereference::objects::ObservedObjects;
+use serde_json::{Value, json};
+
+use crate::common::{led_by_pg_0, member_pod, nothing, parse, record, with_spec};
+use crate::status::{assert_condition, healthy, status_of, write_route};
+
+fn reporting(status: Value) -> PostgresCluster {
+    PostgresCluster { status: parse(status), ..with_spec("  durability: {whenShort: block}") }
+}
+
+/// `pg-0` leads without a standby. It accepts writes only if it may commit alone.
+fn without_standbys(may_commit_alone: bool) -> ObservedObjects {
+    let leader = json!({"name": "pg-0", "incarnation": "0000000000000000"});
+    let mut content = led_by_pg_0(3, &json!([{"members": [], "acks": 0, "leader": leader}]));
+    content["mayCommitAlone"] = json!(may_commit_alone);
+    ObservedObjects {
+        record: record(&content),
+        pods: (0..3).map(|ordinal| member_pod(ordinal, may_commit_alone && ordinal == 0)).collect(),
+        slices: if may_commit_alone { write_route(3, "uid-0") } else { [].into() },
+        ..nothing()
+    }
+}
+
+#[test]
+fn a_new_cluster_shows_the_clone_of_its_first_standby_and_no_fault() {
+    let cloning = json!({"name": "pg-1", "progress": "cloning: 3 of 40 GiB", "problem": "busy", "problemCode": "NotReady"});
+    let status = status_of(&reporting(json!({"members": [cloning]})), &without_standbys(false));
+    assert_eq!(status.phase, Some(Phase::Initialising));
+    let message = assert_condition(&status, "Ready", "False", "Initialising");
+    assert!(
+        message.contains("pg-1: cloning: 3 of 40 GiB;") && message.contains("whenShort to continue"),
+        "{message}"
+    );
+    assert_condition(&status, "QuorumAvailable", "False", "Initialising");
+}
+
+/// Alerts ignore the reason `Initialising`.
+#[test]
+fn a_failing_clone_and_a_cluster_that_has_served_are_not_merely_initialising() {
+    let failing =
+        json!({"name": "pg-1", "problem": "cloning fails: no space", "problemCode": "OperationFails"});
+    for (status, words) in
+        [(json!({"members": [failing]}), "pg-1: cloning fails"), (json!({"epoch": 2}), "have a copy;")]
+    {
+        let status = status_of(&reporting(status), &without_standbys(false));
+        assert!(assert_condition(&status, "Ready", "False", "RoutePending").contains(words));
+        assert_condition(&status, "QuorumAvailable", "False", "NoQuorum");
+    }
+}
+
+#[test]
+fn a_leader_that_was_forced_or_alone_says_that_it_commits_alone() {
+    let status = status_of(&reporting(json!({"epoch": 3})), &without_standbys(true));
+    assert!(assert_condition(&status, "Ready", "True", "Writable").contains("commits alone"));
+    assert!(assert_condition(&status, "QuorumAvailable", "False", "NoQuorum").contains("promoted by force"));
+    let status = status_of(&reporting(json!({"epoch": 3})), &healthy());
+    assert!(!assert_condition(&status, "Ready", "True", "Writable").contains("alone"));
+}
+
+#[test]
+fn an_election_that_waits_without_a_limit_is_reported_until_a_leader_serves() {
+    let waits =
+        json!({"name": "pg-1", "problem": "the election waits for pg-2", "problemCode": "ElectionWaits"});
+    let cluster = reporting(json!({"epoch": 3, "members": [waits]}));
+    let status = status_of(&cluster, &ObservedObjects { slices: [].into(), ..healthy() });
+    assert_eq!(assert_condition(&status, "Ready", "False", "NoMaster"), "the election waits for pg-2");
+    assert_condition(&status_of(&cluster, &healthy()), "Ready", "True", "Writable");
+}
