@@ -1068,7 +1068,6 @@ spec:
                   acks: 1
                   maxLag: 16Mi
                   mode: quorum
-                  whenShort: continue
                 description: How many copies of a write must exist before it is acknowledged.
                 properties:
                   acks:
@@ -1104,8 +1103,10 @@ spec:
                     - async
                     type: string
                   whenShort:
-                    default: continue
-                    description: Decides whether writes continue or wait while fewer than `acks` standbys are available.
+                    description: |-
+                      Decides whether writes wait (`block`) or `continue` while fewer than `acks` standbys are available, and
+                      whether an election waits without a limit for a member that may have later commits. `block` when left
+                      out. It must be written if the loss of one standby would stop writes, as with two members.
                     enum:
                     - continue
                     - block
@@ -1164,8 +1165,8 @@ spec:
                   shrinkAfter:
                     default: 5s
                     description: |-
-                      How long writes wait for missing standbys before the primary continues without them. Applies with
-                      `durability.whenShort: continue`.
+                      How long writes wait for missing standbys before the primary continues without them. It keeps at
+                      least `durability.acks` of them, unless `durability.whenShort` is `continue`.
                     maxLength: 32
                     minLength: 2
                     type: string
@@ -4074,6 +4075,8 @@ spec:
             x-kubernetes-validations:
             - message: 'durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3; spares count as instances'
               rule: 'self.durability.mode != ''quorum'' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == ''spare'' ? pool.instances : 0).sum() : 0) == 1 || self.durability.acks < self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == ''spare'' ? pool.instances : 0).sum() : 0)'
+            - message: 'durability.whenShort: must be written, because commits need every standby of this cluster. Better add a member, so that instances and spares are acks + 2, which is 3 by default. Otherwise write `durability: {whenShort: block}`, and writes stop while any member is away; or `durability: {whenShort: continue}`, and writes go on with fewer copies, so that another failure can lose them'
+              rule: 'has(self.durability.whenShort) || self.durability.mode != ''quorum'' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == ''spare'' ? pool.instances : 0).sum() : 0) != self.durability.acks + 1'
             - message: 'pools.storage.size: each member has a copy of all data; write at least storage.size, or remove the pool''s storage'
               rule: '!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))'
             - message: 'bootstrap.restore: needs a cluster, or its repository in backup.repositories, with the encryptionSecret that its backups were made with'
@@ -4661,8 +4664,8 @@ spec:
                     type: string
                   lostBytes:
                     description: |-
-                      Bytes of acknowledged WAL that were lost. In mode `quorum`, this is 0 unless the promotion was forced.
-                      In mode `async` and after a forced promotion, only the known loss is counted.
+                      Bytes of acknowledged WAL that were lost. 0 means that the election proved that nothing was lost. Any
+                      other number counts only the known loss. It is absent if neither is known.
                     format: int64
                     type: integer
                   reason:
@@ -4896,12 +4899,12 @@ spec:
                       type: string
                     problemCode:
                       description: |-
-                        The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `CommitsWait`, `OperationFails`, `PostgresExits`, `NotReady`,
-                        `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
+                        The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `ElectionWaits`, `CommitsWait`, `OperationFails`,
+                        `PostgresExits`, `NotReady`, `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
                       maxLength: 64
                       type: string
                     progress:
-                      description: How far the member has come in creating the first primary, for example in a restore.
+                      description: How far the member has come with a restore or a clone. Only while no member accepts writes.
                       maxLength: 1024
                       type: string
                     recovering:

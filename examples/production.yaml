@@ -8,7 +8,6 @@ spec:
   version: 17
   instances: 3
   durability:
-    whenShort: block              # without any standby, commits wait
     acrossZones: true
   storage:
     # storageClass: fast          # needs allowVolumeExpansion

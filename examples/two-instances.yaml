@@ -1,7 +1,6 @@
-# Two members. A commit waits for the standby. If the standby is gone for shrinkAfter, the primary continues
-# alone, and the standby cannot be elected until it has caught up. So writes continue after the loss of either
-# member, and no acknowledged commit is lost. `whenShort: block` would stop writes instead of keeping only one
-# copy.
+# Two members must state `whenShort`, because a commit waits for the only standby. With `continue`, writes go
+# on after the loss of either member, but on one volume: a second failure can lose them. With `block`, writes
+# stop until both members are back. Three members need no such choice.
 #
 #   kubectl apply -f examples/two-instances.yaml
 #   kubectl wait postgrescluster/pair --for=condition=Ready --timeout=5m

@@ -127,6 +127,9 @@ pub use volume_fault::{FaultyVolume, Remount, VolumeFault};
 #[x_kube(
     validation = Rule::new(format!("self.durability.mode != 'quorum' || self.instances == 0 || self.instances + {SPARES} == 1 || self.durability.acks < self.instances + {SPARES}"))
         .message("durability.acks: must be smaller than instances, since each acknowledgement comes from another standby; write instances - 1 or less, such as acks: 2 with instances: 3; spares count as instances"),
+    // The rule above refuses fewer members.
+    validation = Rule::new(format!("has(self.durability.whenShort) || self.durability.mode != 'quorum' || self.instances == 0 || self.instances + {SPARES} != self.durability.acks + 1"))
+        .message("durability.whenShort: must be written, because commits need every standby of this cluster. Better add a member, so that instances and spares are acks + 2, which is 3 by default. Otherwise write `durability: {whenShort: block}`, and writes stop while any member is away; or `durability: {whenShort: continue}`, and writes go on with fewer copies, so that another failure can lose them"),
     validation = Rule::new("!has(self.pools) || self.pools.all(pool, !has(pool.storage) || !isQuantity(pool.storage.size) || !isQuantity(self.storage.size) || !quantity(pool.storage.size).isLessThan(quantity(self.storage.size)))")
         .message("pools.storage.size: each member has a copy of all data; write at least storage.size, or remove the pool's storage"),
     validation = Rule::new("!has(self.bootstrap.restore) || has(self.bootstrap.restore.cluster) || (has(self.bootstrap.restore.repository) && has(self.backup) && self.backup.repositories.exists(it, it.name == self.bootstrap.restore.repository && has(it.encryptionSecret)))")
@@ -297,6 +300,14 @@ pub struct PostgresClusterSpec {
     /// Selects what happens to the volumes when this object is deleted.
     #[serde(default)]
     pub deletion_policy: DeletionPolicy,
+}
+
+impl PostgresClusterSpec {
+    /// How many members can lead: `instances` and the spares.
+    pub fn electable_members(&self) -> i32 {
+        let spares = self.pools.iter().filter(|pool| pool.role == PoolRole::Spare);
+        self.instances + spares.map(|pool| pool.instances).sum::<i32>()
+    }
 }
 
 /// Wraps a CEL rule so that it applies only once the cluster has data, and only while `field` has the value

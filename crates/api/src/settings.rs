@@ -281,6 +281,7 @@ impl Default for DurabilitySettings {
         Self {
             mode: DurabilityMode::Quorum,
             acks: 1,
+            // The operator always writes this field, so the default concerns only stored settings.
             when_short: WhenShort::Continue,
             across_zones: false,
             max_lag_bytes: Size::from_mebibytes(16).as_bytes(),

@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    FixedField, PoolRole, PostgresCluster, PostgresClusterSpec, names,
+    FixedField, PostgresCluster, PostgresClusterSpec, names,
     names::labels,
     parameters::{self, hba},
     requests::{Request as _, Restart, RotateCa},
@@ -243,8 +243,7 @@ pub fn validate_spec(
 fn check_acks(spec: &PostgresClusterSpec) -> Result<(), SpecRefusal> {
     let (acks, instances) = (spec.durability.acks, spec.instances);
     let is_quorum = spec.durability.mode == api::DurabilityMode::Quorum;
-    let spares = spec.pools.iter().filter(|pool| pool.role == PoolRole::Spare);
-    let members = instances + spares.map(|pool| pool.instances).sum::<i32>();
+    let members = spec.electable_members();
     if !is_quorum || instances == 0 || members == 1 || acks < members {
         Ok(())
     } else if members == instances {

@@ -26,9 +26,13 @@ pub struct Durability {
     #[schemars(range(min = 1, max = 15))]
     pub acks: i32,
 
-    /// Decides whether writes continue or wait while fewer than `acks` standbys are available.
-    #[serde(default)]
-    pub when_short: WhenShort,
+    /// Decides whether writes wait (`block`) or `continue` while fewer than `acks` standbys are available, and
+    /// whether an election waits without a limit for a member that may have later commits. `block` when left
+    /// out. It must be written if the loss of one standby would stop writes, as with two members.
+    // The schema has no default, or no rule could tell whether the user has chosen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "WhenShort")]
+    pub when_short: Option<WhenShort>,
 
     /// In mode `quorum`: a write waits for so many standbys that one of them is outside the primary's zone,
     /// even if that is more than `acks`. The cluster can then fail over when that zone is lost. While no
@@ -42,12 +46,24 @@ pub struct Durability {
     pub max_lag: Size,
 }
 
+impl Durability {
+    /// The value of `whenShort` that is in effect.
+    pub fn when_short(&self) -> WhenShort {
+        self.when_short.unwrap_or_default()
+    }
+
+    /// Whether commits still have enough standbys when one of `members` that can lead is lost.
+    pub fn tolerates_a_loss(&self, members: i32) -> bool {
+        members >= self.acks + 2
+    }
+}
+
 impl Default for Durability {
     fn default() -> Self {
         Self {
             mode: DurabilityMode::default(),
             acks: default_acks(),
-            when_short: WhenShort::default(),
+            when_short: None,
             across_zones: false,
             max_lag: default_max_lag(),
         }
@@ -79,9 +95,9 @@ pub enum DurabilityMode {
 #[serde(rename_all = "lowercase")]
 pub enum WhenShort {
     /// The primary continues without the missing standbys, which cannot be elected until they are back.
-    #[default]
     Continue,
     /// Writes wait until enough standbys are back.
+    #[default]
     Block,
 }
 
@@ -109,8 +125,8 @@ pub struct Failover {
         .message("failover.fence: write a duration from 1s to 60s, such as 3s"))]
     pub fence: Duration,
 
-    /// How long writes wait for missing standbys before the primary continues without them. Applies with
-    /// `durability.whenShort: continue`.
+    /// How long writes wait for missing standbys before the primary continues without them. It keeps at
+    /// least `durability.acks` of them, unless `durability.whenShort` is `continue`.
     #[serde(default = "default_shrink_after")]
     #[x_kube(validation = Rule::new(cel_between("1s", "10m"))
         .message("failover.shrinkAfter: write a duration from 1s to 10m, such as 5s"))]

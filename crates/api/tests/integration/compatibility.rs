@@ -57,6 +57,10 @@ const WIDER_FOR_STORES: [&str; 7] = [
     "!has(self.identity) || !has(self.plainHttp) || !self.plainHttp",
 ];
 
+/// This rule refuses manifests that relied on the former default, on purpose. No stored object breaks it, because
+/// every released schema filled the field in.
+const DEMANDS_A_CHOICE: &str = "has(self.durability.whenShort) || self.durability.mode != 'quorum' || self.instances == 0 || self.instances + (has(self.pools) ? self.pools.map(pool, pool.role == 'spare' ? pool.instances : 0).sum() : 0) != self.durability.acks + 1";
+
 /// Released patterns, each with today's pattern that accepts all that it accepted.
 const WIDER_PATTERNS: [[&str; 2]; 1] = [["^[a-z_][a-z0-9_-]*$", "^[A-Za-z0-9_][A-Za-z0-9_.@-]*$"]];
 
@@ -145,9 +149,9 @@ fn narrowed(path: &str, released: &Value, today: &Value) -> Vec<String> {
     }
     let before = items(released, "x-kubernetes-validations");
     for rule in items(today, "x-kubernetes-validations").iter().map(|rule| &rule["rule"]) {
-        let reviewed = rule
-            .as_str()
-            .is_some_and(|rule| SHOWN_TO_BE_WIDER.contains(&rule) || WIDER_FOR_STORES.contains(&rule));
+        let reviewed = rule.as_str().is_some_and(|rule| {
+            SHOWN_TO_BE_WIDER.contains(&rule) || WIDER_FOR_STORES.contains(&rule) || rule == DEMANDS_A_CHOICE
+        });
         if !reviewed && before.iter().all(|known| known["rule"] != *rule) {
             found.push(format!("{path}: a new rule may refuse what was taken: {rule}"));
         }
@@ -195,6 +199,14 @@ fn the_definition_takes_what_released_ones_took() {
             assert_says(&sample, &version["subresources"], &today["subresources"]);
         }
     }
+}
+
+#[test]
+fn the_schema_leaves_when_short_to_the_user() {
+    let today = serde_json::to_value(<api::PostgresCluster as kube::CustomResourceExt>::crd()).unwrap();
+    let durability = &schema(&today, &json!(api::VERSION))["properties"]["spec"]["properties"]["durability"];
+    assert_eq!(durability["default"], json!({"mode": "quorum", "acks": 1, "maxLag": "16Mi"}));
+    assert_eq!(durability["properties"]["whenShort"].get("default"), None);
 }
 
 #[test]

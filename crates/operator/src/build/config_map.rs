@@ -70,7 +70,7 @@ pub fn member_settings(
         durability: DurabilitySettings {
             mode: spec.durability.mode,
             acks: u32::try_from(spec.durability.acks).unwrap_or(1),
-            when_short: spec.durability.when_short,
+            when_short: spec.durability.when_short(),
             across_zones: spec.durability.across_zones,
             max_lag_bytes: spec.durability.max_lag.as_bytes(),
         },

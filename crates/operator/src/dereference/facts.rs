@@ -226,7 +226,7 @@ impl ClusterFacts {
             unrecorded_copies: if record.is_some() { BTreeSet::new() } else { claim_owners(observed) },
             in_current_electorate,
             acks: current.map(|electorate| required_acks(cluster, electorate)).unwrap_or_default(),
-            when_short: cluster.spec.durability.when_short,
+            when_short: cluster.spec.durability.when_short(),
             certificates: BTreeMap::new(),
             replace_after: cluster.spec.failover.replace_after.map(api::Duration::as_std),
             zones: zones(observed),

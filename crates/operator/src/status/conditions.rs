@@ -281,6 +281,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             let spec = &inputs.observed.cluster.spec;
             let upgrade = inputs.choices.as_ref().and_then(|choices| spec.upgrade_from(choices.version));
             let warnings: Vec<String> = [
+                continue_warning(spec),
                 memory::find_warning(spec, nodes),
                 clear_text_warning(spec),
                 probe_warning(inputs.observed),
@@ -306,6 +307,16 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
         }
         (Some((reason, message)), _) => no(*reason, message.clone()),
     }
+}
+
+/// Warns if a cluster accepts commits on one volume although it has a standby to spare.
+fn continue_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
+    let durability = &spec.durability;
+    (durability.when_short() == WhenShort::Continue
+        && durability.mode == api::DurabilityMode::Quorum
+        && spec.instances > 0
+        && durability.tolerates_a_loss(spec.electable_members()))
+    .then(|| "durability.whenShort is continue, so commits can be lost when several members fail: remove it, since writes also survive the loss of one member without it".to_owned())
 }
 
 /// Warns about a slow liveness probe in a cluster that is asynchronous already.

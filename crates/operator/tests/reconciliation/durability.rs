@@ -1,14 +1,14 @@
 //! Tests what the status says while a cluster has too few copies to commit or to elect.
 
-use api::{Phase, PostgresCluster};
+use api::{Phase, PostgresCluster, WhenShort};
 use operator::dereference::objects::ObservedObjects;
 use serde_json::{Value, json};
 
-use crate::common::{led_by_pg_0, member_pod, nothing, parse, record, with_spec};
+use crate::common::{accepted, led_by_pg_0, member_pod, nothing, parse, plain_settings, record, with_spec};
 use crate::status::{assert_condition, healthy, status_of, write_route};
 
 fn reporting(status: Value) -> PostgresCluster {
-    PostgresCluster { status: parse(status), ..with_spec("  durability: {whenShort: block}") }
+    PostgresCluster { status: parse(status), ..with_spec("") }
 }
 
 /// `pg-0` leads without a standby. It accepts writes only if it may commit alone.
@@ -68,4 +68,27 @@ fn an_election_that_waits_without_a_limit_is_reported_until_a_leader_serves() {
     let status = status_of(&cluster, &ObservedObjects { slices: [].into(), ..healthy() });
     assert_eq!(assert_condition(&status, "Ready", "False", "NoMaster"), "the election waits for pg-2");
     assert_condition(&status_of(&cluster, &healthy()), "Ready", "True", "Writable");
+}
+
+#[test]
+fn members_block_unless_the_spec_says_continue() {
+    let in_effect = |spec| plain_settings(&accepted(spec)).durability.when_short;
+    assert_eq!([in_effect(""), in_effect("  durability: {acks: 1}")], [WhenShort::Block; 2]);
+    assert_eq!(in_effect("  durability: {whenShort: continue}"), WhenShort::Continue);
+}
+
+#[test]
+fn continue_draws_a_warning_where_a_member_could_be_lost_without_it() {
+    for (spec, warns) in [
+        ("", false),
+        ("  durability: {whenShort: continue}", true),
+        ("  durability: {whenShort: continue, acks: 2}", false),
+        ("  durability: {whenShort: continue, mode: async}", false),
+        ("  durability: {whenShort: continue}\n  instances: 2", false),
+        ("  durability: {whenShort: continue}\n  instances: 2\n  pools: [{name: a, role: spare}]", true),
+    ] {
+        let message =
+            assert_condition(&status_of(&with_spec(spec), &healthy()), "SpecValid", "True", "Accepted");
+        assert_eq!(message.contains("whenShort"), warns, "{spec}: {message}");
+    }
 }

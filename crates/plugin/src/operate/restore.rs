@@ -99,7 +99,14 @@ fn manifest(
             parent.remove(field);
         }
     }
-    spec["instances"] = json!(stop::usual_instances(original).unwrap_or(1));
+    let instances = stop::usual_instances(original).unwrap_or(1);
+    spec["instances"] = json!(instances);
+    // Without the original's spares, the API server could refuse the durability.
+    let durability = &original.spec.durability;
+    if instances > 1 && !durability.tolerates_a_loss(instances) {
+        spec["durability"]["acks"] = json!(durability.acks.min(instances - 1));
+        spec["durability"]["whenShort"] = json!(durability.when_short());
+    }
     // The operator's default may be a newer major version by now.
     if let Some(pinned) = original.status.as_ref().and_then(|status| status.pinned.as_ref()) {
         spec["version"] = json!(pinned.version);
@@ -181,6 +188,14 @@ mod tests {
                 "bootstrap": {"init": {"database": "shop"}, "restore": restore},
             })
         );
+    }
+
+    #[test]
+    fn a_copy_without_the_spares_states_a_durability_that_it_can_meet() {
+        let spares = json!([{"name": "a", "role": "spare", "instances": 2}]);
+        let spec = json!({"instances": 2, "pools": spares, "durability": {"acks": 2}});
+        let copy = manifest(&members::example(spec.clone(), &json!({})), spec, "copy", None, None);
+        assert_eq!(copy["spec"]["durability"], json!({"acks": 1, "whenShort": "block"}));
     }
 
     #[test]

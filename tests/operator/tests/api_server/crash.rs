@@ -33,7 +33,7 @@ enum UserAction {
 }
 
 fn spec(policy: &str) -> Value {
-    json!({"storage": {"size": "1Gi"}, "instances": 2, "deletionPolicy": policy})
+    json!({"storage": {"size": "1Gi"}, "instances": 2, "durability": {"whenShort": "continue"}, "deletionPolicy": policy})
 }
 
 impl UserAction {

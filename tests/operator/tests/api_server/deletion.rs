@@ -18,7 +18,7 @@ use crate::wait;
 use crate::world::{self, OperatorWorld};
 
 async fn cluster_with_policy(name: &str, policy: &str) -> (OperatorWorld, TestOperator, FakeAgents) {
-    let spec = json!({"storage": {"size": "1Gi"}, "instances": 2, "deletionPolicy": policy});
+    let spec = json!({"storage": {"size": "1Gi"}, "instances": 2, "durability": {"whenShort": "continue"}, "deletionPolicy": policy});
     settled_cluster(name, spec, 500).await
 }
 

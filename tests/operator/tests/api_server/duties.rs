@@ -115,7 +115,7 @@ async fn a_damaged_authority_holds_back_only_certificates() {
     world.wait_for_condition("pg", "SpecValid", "False", &["pg-ca"]).await;
     age(&world, &authority, SERVER, 80).await;
     world.wait_for_condition("pg", "CertificatesValid", "False", &["RenewalOverdue", "server"]).await;
-    world.edit("pg", json!({"instances": 2})).await;
+    world.edit("pg", json!({"instances": 2, "durability": {"whenShort": "continue"}})).await;
     world.wait_for_object(&crate::world::POD, "pg-1").await;
 }
 
@@ -125,7 +125,7 @@ async fn a_foreign_budget_holds_back_no_member() {
     let (world, _operator, _agents) = settled_cluster("foreign-budget", spec_with_instances(1), 500).await;
     let disowned = json!({"metadata": {"labels": null, "ownerReferences": null}});
     world.merge(&BUDGET, &api::names::disruption_budget("pg"), &disowned).await;
-    world.edit("pg", json!({"instances": 2})).await;
+    world.edit("pg", json!({"instances": 2, "durability": {"whenShort": "continue"}})).await;
     world.wait_for_condition("pg", "SpecValid", "False", &["NameTaken"]).await;
     world.wait_for_object(&crate::world::POD, "pg-1").await;
 }

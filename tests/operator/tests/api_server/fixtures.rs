@@ -15,7 +15,11 @@ pub(crate) fn minimal_spec() -> Value {
 }
 
 pub(crate) fn spec_with_instances(instances: u32) -> Value {
-    json!({"storage": {"size": "1Gi"}, "instances": instances})
+    let mut spec = json!({"storage": {"size": "1Gi"}, "instances": instances});
+    if instances == 2 {
+        spec["durability"] = json!({"whenShort": "continue"});
+    }
+    spec
 }
 
 /// The spec of one member that restores a backup up to the position `lsn`.

@@ -27,6 +27,7 @@ mod deletion;
 mod diverged_wal;
 mod drift;
 mod drills;
+mod durability;
 mod duties;
 mod election;
 mod gitops;

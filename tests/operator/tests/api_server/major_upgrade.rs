@@ -17,7 +17,7 @@ const OLD: &str = "registry.test/postgres:17.6";
 const NEW: &str = "registry.test/postgres:18.1";
 
 async fn cluster_of_17() -> (OperatorWorld, TestOperator, FakeAgents) {
-    healthy_cluster("major", json!({"storage": {"size": "1Gi"}, "instances": 2, "version": 17})).await
+    healthy_cluster("major", json!({"storage": {"size": "1Gi"}, "instances": 2, "durability": {"whenShort": "continue"}, "version": 17})).await
 }
 
 fn request() -> Value {

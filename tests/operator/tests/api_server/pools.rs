@@ -12,7 +12,7 @@ use crate::wait;
 use crate::world::{self, OperatorWorld};
 
 fn with_pools() -> Value {
-    json!({"storage": {"size": "1Gi"}, "instances": 1, "pools": [
+    json!({"storage": {"size": "1Gi"}, "instances": 1, "durability": {"whenShort": "continue"}, "pools": [
         {"name": "rep", "role": "reporting"},
         {"name": "spare", "role": "spare"},
         {"name": "shadow", "role": "delayed", "delay": "1h"},

@@ -158,7 +158,7 @@ async fn a_proxy_that_cannot_be_made_is_reported_and_the_members_are_still_manag
             json!({"metadata": {"name": PROXY}, "spec": {"ports": [{"port": 80}]}}),
         )
         .await;
-    world.edit("pg", json!({"proxy": {}, "instances": 2})).await;
+    world.edit("pg", json!({"proxy": {}, "instances": 2, "durability": {"whenShort": "continue"}})).await;
     world.wait_for_condition("pg", READY, "False", &["Service pg-pgproxy belongs to another owner"]).await;
     world.wait_for_object(&world::POD, "pg-1").await;
     assert_eq!(app_key(&world, "proxy-uri").await, "");

@@ -39,7 +39,7 @@ async fn foreign_pull_secrets_stay_and_ours_can_be_withdrawn() {
 
     operator.kill();
     let operator = start(&[]).await;
-    world.edit("pg", json!({"instances": 2})).await;
+    world.edit("pg", json!({"instances": 2, "durability": {"whenShort": "continue"}})).await;
     world.wait_until_healthy("pg").await;
     operator.wait_until_quiet(Duration::from_secs(2)).await;
     assert_eq!(listed().await, json!([{"name": "foreign"}]));

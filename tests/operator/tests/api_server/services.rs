@@ -78,7 +78,7 @@ async fn a_forbidden_service_change_is_reported_and_holds_back_no_member() {
         quotas.get("none").await.unwrap().status.and_then(|it| it.used).ok_or(())
     })
     .await;
-    world.edit("pg", json!({"instances": 2, "services": {"write": {"type": "LoadBalancer"}}})).await;
+    world.edit("pg", json!({"instances": 2, "durability": {"whenShort": "continue"}, "services": {"write": {"type": "LoadBalancer"}}})).await;
     world.wait_for_condition("pg", "SpecValid", "False", &["pg-pgwrite", "exceeded quota"]).await;
     world.wait_for_object(&POD, "pg-1").await;
 }

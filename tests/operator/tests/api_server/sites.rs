@@ -137,7 +137,10 @@ async fn a_removed_site_and_its_stores_stay_until_the_leader_has_left_the_group(
     // Agents before revision 5 have left their group without a note.
     change_record(&world, |record| record["site"]["hasLeft"] = json!(false)).await;
     world.delete(&CONFIG_MAP, &names::settings("pg")).await;
-    assert_eq!(edit(&world, json!({"instances": 2})).await.site, None);
+    assert_eq!(
+        edit(&world, json!({"instances": 2, "durability": {"whenShort": "continue"}})).await.site,
+        None
+    );
 }
 
 #[tokio::test]

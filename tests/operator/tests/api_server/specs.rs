@@ -200,7 +200,7 @@ async fn a_full_quota_allows_replacements_and_says_why_there_is_no_further_membe
     // The controller's count of the deleted pod can overwrite that of the new one. A new quota counts again.
     quotas.delete("few", &kube::api::DeleteParams::default()).await.unwrap();
     create_quota().await;
-    world.edit("pg", json!({"instances": 2})).await;
+    world.edit("pg", json!({"instances": 2, "durability": {"whenShort": "continue"}})).await;
     let pieces = ["pg-1", "exceeded quota: few", "raise that ResourceQuota"];
     world.wait_for_condition("pg", "Degraded", "True", &pieces).await;
 }
@@ -214,7 +214,7 @@ async fn existing_members_keep_host_access_and_new_clusters_need_the_chart_optio
     let _agents = FakeAgents::start(&world, "pg");
     let template =
         json!({"spec": {"volumes": [{"name": "locales", "hostPath": {"path": "/usr/lib/locale"}}]}});
-    let spec = json!({"storage": {"size": "1Gi"}, "instances": 2, "podTemplate": template});
+    let spec = json!({"storage": {"size": "1Gi"}, "instances": 2, "durability": {"whenShort": "continue"}, "podTemplate": template});
     world.create("pg", spec.clone()).await;
     world.wait_until_healthy("pg").await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;

@@ -64,7 +64,9 @@ async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
     let _agents = FakeAgents::start(&world, "pg");
     let class = create_class(&world, true).await;
     let storage = json!({"size": "1Gi", "storageClass": class});
-    world.create("pg", json!({"storage": storage, "instances": 2})).await;
+    world
+        .create("pg", json!({"storage": storage, "instances": 2, "durability": {"whenShort": "continue"}}))
+        .await;
     world.wait_until_healthy("pg").await;
     operator.wait_until_quiet(Duration::from_millis(500)).await;
     bind_claims(&world, "1Gi").await;
@@ -153,7 +155,12 @@ async fn a_smaller_size_shrinks_nothing_and_new_volumes_are_as_large_as_the_othe
     let (world, _operator, _agents) =
         healthy_cluster("smaller", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
     bind_claims(&world, "1Gi").await;
-    world.edit("pg", json!({"storage": {"size": "512Mi"}, "instances": 2})).await;
+    world
+        .edit(
+            "pg",
+            json!({"storage": {"size": "512Mi"}, "instances": 2, "durability": {"whenShort": "continue"}}),
+        )
+        .await;
     world.wait_for_condition("pg", "SpecValid", "True", &["volumes do not shrink", "1Gi"]).await;
     for claim in ["pgdata-pg-0", "pgdata-pg-1"] {
         wait_for_claim(&world, claim, "1Gi").await;
@@ -168,7 +175,12 @@ async fn a_claim_of_a_size_that_was_taken_back_is_made_anew() {
     drop(agents);
     bind_claims(&world, "1Gi").await;
     let first = world.object_uid(&world::CLAIM, "pgdata-pg-0").await;
-    world.edit("pg", json!({"storage": {"size": "1000Gi"}, "instances": 2})).await;
+    world
+        .edit(
+            "pg",
+            json!({"storage": {"size": "1000Gi"}, "instances": 2, "durability": {"whenShort": "continue"}}),
+        )
+        .await;
     wait_for_claim(&world, "pgdata-pg-1", "1000Gi").await;
     world.wait_for_object(&world::POD, "pg-1").await;
     mark_unschedulable(&world, "pg-1").await.unwrap();

@@ -73,7 +73,7 @@ fn a_dead_spare_holds_up_a_roll_out() {
 #[test]
 fn a_bad_change_that_fails_on_a_spare_never_reaches_the_leader() {
     let mut it = Model::with_pools(&one_of_each());
-    it.edit(&json!({"instances": 1}));
+    it.edit(&json!({"instances": 1, "durability": {"whenShort": "continue"}}));
     it.settle();
     it.edit(&json!({"image": "bad"}));
     it.step();

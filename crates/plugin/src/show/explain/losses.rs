@@ -49,7 +49,7 @@ impl Situation {
     }
 
     fn blocks(&self) -> bool {
-        self.durability.when_short == WhenShort::Block
+        self.durability.when_short() == WhenShort::Block
     }
 
     fn select(&self, lost: &str, wanted: impl Fn(&Voter) -> bool) -> BTreeSet<MemberId> {
@@ -223,7 +223,7 @@ mod tests {
                 .iter()
                 .map(|it| Voter { id: id(*it), is_streaming: *it > 0, may_lead: true })
                 .collect(),
-            durability: Durability { when_short, ..Durability::default() },
+            durability: Durability { when_short: Some(when_short), ..Durability::default() },
             shrink_after: api::Duration::from_secs(5),
         }
     }

@@ -84,7 +84,7 @@ async fn own_passwords_in_a_foreign_app_secret_hold_back_only_a_new_authority() 
     world.merge(&SECRET, "pg-app", &json!({"metadata": {"ownerReferences": owner}})).await;
     let taken = world.get(&SECRET, "pg-app").await;
     world.wait_for_condition("pg", "SpecValid", "False", &["NameTaken", "spec.appPasswordSecret"]).await;
-    world.edit("pg", json!({"instances": 2, "services": {"dnsNames": ["new.example.test"]}})).await;
+    world.edit("pg", json!({"instances": 2, "durability": {"whenShort": "continue"}, "services": {"dnsNames": ["new.example.test"]}})).await;
     wait_for_entry(&world, SERVER, "tls.crt", |it| pki::covers_host(it, "new.example.test")).await;
     world.wait_for_object(&POD, "pg-1").await;
 
