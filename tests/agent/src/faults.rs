@@ -9,3 +9,4 @@ pub(crate) mod locked_catalog;
 pub(crate) mod rejoin;
 pub(crate) mod separate_duties;
 pub(crate) mod stuck_receiver;
+pub(crate) mod waiting_commits;

@@ -25,7 +25,6 @@ mod strangers;
 mod subscriptions;
 mod suite;
 mod test_cluster;
-mod waiting_commits;
 mod writer;
 
 use agent_tests::{api_server, member, objects, scratch, steps, under_test};

@@ -10,13 +10,12 @@ use postgres::Binaries;
 
 use crate::faults::{
     damaged_files, disks, full_volumes, late_watches, load, locked_catalog, rejoin, separate_duties,
-    stuck_receiver,
+    stuck_receiver, waiting_commits,
 };
 use crate::test_cluster::{TestCluster, postgres_binaries};
 use crate::{
     authority, backups, collations, corrections, crashes, databases, dirty_pages, hba_secret, import,
     logical_slots, major_upgrade, parameters, passwords, pools, proxy, slow, strangers, subscriptions,
-    waiting_commits,
 };
 
 /// A test runs its cluster in the loopback network `127.1.<NETWORK>.0/24`.

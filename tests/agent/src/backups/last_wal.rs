@@ -31,7 +31,7 @@ pub(super) async fn is_not_left_to_a_deleted_standby(cluster: &BackedUpCluster) 
 pub(super) async fn is_whole_after_a_busy_stop(cluster: &BackedUpCluster) -> anyhow::Result<()> {
     cluster.start(2).await?;
     cluster.change_settings(&json!({"durability": {"whenShort": "block"}}));
-    crate::waiting_commits::stop_under_load(cluster).await?;
+    crate::faults::waiting_commits::stop_under_load(cluster).await?;
     let stop: api::LastStop = serde_json::from_value(cluster.status()["lastStop"].clone())?;
     anyhow::ensure!(stop.unarchived_in.is_empty(), "{stop:?}");
     cluster.store.find(PREFIX, &stop.wal_end.segment).map(drop).map_err(anyhow::Error::msg)
