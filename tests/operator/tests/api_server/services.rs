@@ -93,7 +93,7 @@ async fn a_service_that_a_finalizer_keeps_is_reported_and_holds_back_no_member()
     for (service, instances) in [("pg-pgread".to_owned(), 2), (api::names::headless_service("pg"), 3)] {
         set_finalizers(&service, &["example.test/protection"]).await;
         world.delete(&SERVICE, &service).await;
-        world.edit("pg", json!({"instances": instances})).await;
+        world.edit("pg", json!({"instances": instances, "durability": {"whenShort": "continue"}})).await;
         world.wait_for_condition("pg", "SpecValid", "False", &[&service, "example.test/protection"]).await;
         world.wait_for_object(&POD, &api::names::pod("pg", instances - 1)).await;
         set_finalizers(&service, &[]).await;
