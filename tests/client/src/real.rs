@@ -153,34 +153,28 @@ async fn timed_every_workload_is_clean_and_each_broken_promise_is_seen() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs PostgreSQL: cargo xtask test postgres"]
-async fn timed_a_cancelled_wait_for_a_standby_is_unknown_p2() {
+async fn timed_a_cancelled_wait_for_a_standby_is_acknowledged_and_its_loss_is_seen_p2() {
     for programs in programs() {
         let (server, logs) = (ThrowawayServer::new(&programs).await, tempfile::tempdir().unwrap());
-        let workloads = "--kept 20ms --transfers 20ms --appends 20ms --deletes 20ms";
-        let client = RunningClient::start(logs.path(), &server, workloads);
-        client.until("ok", 5).await;
+        let options = "--cancel-after 50ms --kept 20ms --transfers 20ms --appends 20ms --deletes 20ms";
+        let client = RunningClient::start(logs.path(), &server, options);
+        client.until("ok", 1).await;
+        let standby = server.standby().await;
+        standby.sql("SELECT pg_promote()").await;
         server.sql("ALTER SYSTEM SET synchronous_standby_names = 'nobody'").await;
         server.sql("SELECT pg_reload_conf()").await;
-        let start = Instant::now();
-        while !client.page("summary").await.unwrap().as_array().unwrap().iter().all(|log| log["unknown"] != 0)
-        {
-            server
-                .sql("SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'")
-                .await;
-            assert!(start.elapsed() < HANG_TIMEOUT, "{:?}", client.page("summary").await);
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-        server.sql("ALTER SYSTEM RESET synchronous_standby_names").await;
-        server.sql("SELECT pg_reload_conf()").await;
-        let report = client.end().await;
-        assert_eq!(report["clean"], true, "{report}");
-        for log in report["writers"].as_array().unwrap() {
-            let (unknown, present) = (&log["unknown"], &log["unknown_present"]);
-            assert_eq!(log["sqlstates"]["01000"], *unknown, "a warning beside a success: {log}");
-            // A write commits locally before it waits for a standby, so its row must be present even after
-            // the cancel. The `deletes` workload is exempt, because it keeps only its last ten rows.
-            let there = log["workload"] == "deletes" || unknown == present;
-            assert!(there, "each was committed here, and nobody told its client so: {log}");
+        server.until("SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'", "t").await;
+
+        // From now on, only a cancel request ends a commit.
+        let summary = client.page("summary").await.unwrap();
+        let so_far = summary.as_array().unwrap().iter().map(|log| log["ok"].as_u64().unwrap()).max().unwrap();
+        client.until("ok", so_far + 3).await;
+        let own = client.end().await;
+        assert_eq!(own["clean"], true, "{own}");
+        let failed_over = report(logs.path(), &standby).await;
+        for prefix in ["kept_", "transfers_", "appends_", "deletes_"] {
+            assert_eq!(writer(&own, prefix)["unknown"], 0, "{own}");
+            assert!(writer(&failed_over, prefix)["lost"].as_u64().unwrap() >= 2, "{prefix}: {failed_over}");
         }
     }
 }

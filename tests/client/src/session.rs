@@ -1,19 +1,15 @@
-//! A database session in which every statement has a timeout, and a warning counts as a failure.
+//! A database session in which every statement has a timeout.
 
 pub(crate) mod target;
 pub(crate) mod tls;
 
-use std::future::poll_fn;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
-use tokio_postgres::error::Severity;
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{AsyncMessage, Client, Connection, NoTls, Row};
+use tokio_postgres::{Client, NoTls, Row};
 
 use crate::outcome::Failure;
 use target::{DatabaseUri, Resolver};
@@ -98,21 +94,29 @@ impl Connector {
         }
     }
 
+    /// Sends a cancel request for whatever the session runs, on a connection of its own.
+    pub(crate) async fn cancel(&self, session: &ClientSession) -> Result<()> {
+        let token = session.client.cancel_token();
+        match &self.tls {
+            Some(roots) if self.target.verify => token.cancel_query(roots.reload()?).await?,
+            _ => token.cancel_query(NoTls).await?,
+        }
+        Ok(())
+    }
+
     async fn connect(&self) -> Result<ClientSession> {
         let config = self.target.at(self.resolver.resolve(&self.target).await?);
-        let warnings = Warnings::default();
         let (client, driver) = match &self.tls {
             Some(roots) if self.target.verify => {
                 let (client, connection) = config.connect(roots.reload()?).await?;
-                (client, tokio::spawn(drive(connection, warnings.clone())))
+                (client, tokio::spawn(connection))
             }
             _ => {
                 let (client, connection) = config.connect(NoTls).await?;
-                (client, tokio::spawn(drive(connection, warnings.clone())))
+                (client, tokio::spawn(connection))
             }
         };
-        let mut session =
-            ClientSession { client, driver, warnings, timeout: self.timeouts.statement, via: None };
+        let mut session = ClientSession { client, driver, timeout: self.timeouts.statement, via: None };
         if self.asks_for_proxy {
             let rows = session.client.query_typed("SELECT inet_client_addr()", &[]).await?;
             session.via = rows.first().and_then(|row| row.try_get(0).ok());
@@ -121,37 +125,10 @@ impl Connector {
     }
 }
 
-#[derive(Clone, Default)]
-struct Warnings(Arc<Mutex<Vec<(String, String)>>>);
-
-impl Warnings {
-    fn take(&self) -> Vec<(String, String)> {
-        self.0.lock().map(|mut texts| std::mem::take(&mut *texts)).unwrap_or_default()
-    }
-}
-
-/// Polls the connection and collects warnings. Each warning is in `warnings` before the caller receives the
-/// result of the statement that raised it.
-async fn drive<S, T>(mut connection: Connection<S, T>, warnings: Warnings)
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-    T: AsyncRead + AsyncWrite + Unpin,
-{
-    while let Some(Ok(message)) = poll_fn(|cx| connection.poll_message(cx)).await {
-        if let AsyncMessage::Notice(notice) = message
-            && notice.parsed_severity().is_none_or(|severity| severity == Severity::Warning)
-            && let Ok(mut texts) = warnings.0.lock()
-        {
-            texts.push((notice.code().code().to_owned(), notice.message().to_owned()));
-        }
-    }
-}
-
 /// An open session. Dropping it closes the socket at once.
 pub(crate) struct ClientSession {
     client: Client,
-    driver: JoinHandle<()>,
-    warnings: Warnings,
+    driver: JoinHandle<Result<(), tokio_postgres::Error>>,
     timeout: Duration,
     /// The address of the proxy that serves the session, if that was asked for.
     pub(crate) via: Option<IpAddr>,
@@ -179,13 +156,8 @@ impl ClientSession {
         &self,
         statement: impl Future<Output = Result<T, tokio_postgres::Error>>,
     ) -> Result<T, Failure> {
-        self.warnings.take();
         let result = tokio::time::timeout(self.timeout, statement).await;
-        let answer = result.map_err(|_| Failure::TimedOut)?.map_err(Failure::Answered)?;
-        match self.warnings.take().pop() {
-            Some((code, text)) => Err(Failure::Warned { code, text }),
-            None => Ok(answer),
-        }
+        result.map_err(|_| Failure::TimedOut)?.map_err(Failure::Answered)
     }
 }
 

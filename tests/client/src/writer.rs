@@ -11,7 +11,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::attempt::{ConnectionMode, LoggedAttempt};
+use crate::attempt::{ConnectionMode, LoggedAttempt, ServerReply};
 use crate::clock;
 use crate::journal::Journal;
 use crate::outcome::Failure;
@@ -34,6 +34,8 @@ pub(crate) struct PacedWriter {
     pub(crate) every: Duration,
     /// How many attempts with fresh connections may run at once. At least 1.
     pub(crate) at_once: usize,
+    /// After this time, an attempt gets a cancel request, and goes on waiting for the server's answer.
+    pub(crate) cancel_after: Option<Duration>,
 }
 
 impl PacedWriter {
@@ -53,7 +55,7 @@ impl PacedWriter {
                 Err(error) => Err(Failure::NotSent(error)),
                 Ok(session) => {
                     via = session.via;
-                    let result = self.plan.attempt(&session, n).await;
+                    let result = self.attempt(&session, n).await;
                     // Drop the session after a failure, because its state is unknown.
                     if result.is_ok() && self.journal.identity.mode != ConnectionMode::Fresh {
                         kept = Some(session);
@@ -66,6 +68,21 @@ impl PacedWriter {
             sleep_until(start + if refused { self.every.max(RECONNECT_INTERVAL) } else { self.every }).await;
         }
         self.journal.finish()
+    }
+
+    async fn attempt(&self, session: &ClientSession, n: i64) -> Result<ServerReply, Failure> {
+        let cancel = async {
+            if let Some(time) = self.cancel_after {
+                tokio::time::sleep(time).await;
+                // A fault may keep the request from its server. The attempt's own answer decides the outcome.
+                let _ = self.connector.cancel(session).await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            result = self.plan.attempt(session, n) => result,
+            never = cancel => never,
+        }
     }
 
     async fn run_concurrently(self, stop: watch::Receiver<bool>) -> anyhow::Result<()> {
@@ -88,7 +105,7 @@ impl PacedWriter {
                 let began = clock::now();
                 let (via, result) = match one.connector.open().await {
                     Err(error) => (None, Err(Failure::NotSent(error))),
-                    Ok(session) => (session.via, one.plan.attempt(&session, n).await),
+                    Ok(session) => (session.via, one.attempt(&session, n).await),
                 };
                 one.journal.add(LoggedAttempt { via, ..LoggedAttempt::ended_now(n, began, result) })
             });
@@ -130,7 +147,8 @@ mod tests {
         let journal =
             Arc::new(Journal::create(directory.path(), SyncPolicy::Kernel, identity.clone()).unwrap());
         let plan = WriterStatements::new(identity, Isolation::Locks, Dialect { timeline: false });
-        let writer = PacedWriter { connector, journal, plan, every: Duration::from_millis(10), at_once };
+        let every = Duration::from_millis(10);
+        let writer = PacedWriter { connector, journal, plan, every, at_once, cancel_after: None };
         let (stop, stopped) = watch::channel(false);
         let running = tokio::spawn(writer.run(stopped));
         let mut kept = Vec::new();

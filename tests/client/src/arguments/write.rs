@@ -52,6 +52,10 @@ pub(crate) struct WriteArguments {
     /// How --transfers, --appends and --deletes connect.
     #[arg(long, value_enum, default_value = "kept")]
     connections: ConnectionChoice,
+    /// Send a cancel request for each attempt that takes this long, as drivers do at their timeout. The
+    /// attempt still waits for the server's answer, until --statement-timeout.
+    #[arg(long, value_name = "TIME", value_parser = duration)]
+    cancel_after: Option<Duration>,
     /// The number of writers of each kind.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     writers: u16,
@@ -153,8 +157,9 @@ impl WriteArguments {
                 // writer makes one attempt after another.
                 let at_once =
                     if kind.workload == Workload::Rows { usize::from(self.fresh_at_once) } else { 1 };
-                let connector = kind.connector.clone();
-                let writer = PacedWriter { connector, journal, plan, every: kind.every, at_once };
+                let (connector, cancel_after) = (kind.connector.clone(), self.cancel_after);
+                let writer =
+                    PacedWriter { connector, journal, plan, every: kind.every, at_once, cancel_after };
                 tokio::spawn(exit_on_error(writer.run(stopped.clone())));
             }
         }
