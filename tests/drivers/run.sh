@@ -8,6 +8,9 @@
 #                  NAME first ok         after each writer's first write
 #                  NAME pool ok N MS     N acknowledged writes; the slowest took MS ms, including retries
 #                  NAME counted N        N rows are in the database
+#   timeouts     write rows into timed_writes for ten minutes, directly and through the proxy. psycopg, pgjdbc
+#                and pgx give each write one second. Prints for each attempt:
+#                  WRITER N OUTCOME MS ERROR    the outcome is ok, error (any ERROR but 08007) or unknown
 # With WITHOUT_RETRIES set, the first error ends a pool's writes.
 # SECRET is the directory where the Secret is mounted. NODE_EXTRA_CA_CERTS must name its ca.crt.
 set -eu
@@ -50,7 +53,18 @@ use_pools() {
   client -c "select pool, 'counted', count(*) from pool_writes group by pool" -c 'drop table pool_writes'
 }
 
+use_timeouts() {
+  PYTHONPATH=$here/python/packages python3 "$here/python/timeouts.py" &
+  "$here/go/drivers" timeouts &
+  java -cp "$here/java:$here/java/*" Timeouts &
+  wait
+}
+
 for way in "$@"; do
+  if [ "$way" = timeouts ]; then
+    use_timeouts
+    continue
+  fi
   if [ "$way" = pool ]; then
     use_pools
     continue

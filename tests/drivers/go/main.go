@@ -1,4 +1,5 @@
-// Command drivers connects with pgx and lib/pq, or writes through their pools. See run.sh for the usage.
+// Command drivers connects with pgx and lib/pq, or writes through their pools or with timeouts.
+// See run.sh for the usage.
 package main
 
 import (
@@ -17,6 +18,13 @@ const query = "select ssl from pg_stat_ssl where pid = pg_backend_pid()"
 
 func main() {
 	way := os.Args[1]
+	if way == "timeouts" {
+		if err := writeWithTimeouts(); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		return
+	}
 	if way == "pool" {
 		uri, err := address("uri")
 		if err == nil {

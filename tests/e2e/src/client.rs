@@ -42,6 +42,8 @@ const CALM_CONNECT_TIMEOUT: &str = "10s";
 /// The interval between writes of the additional workloads: transfers, appends and deletions. It can be long,
 /// because gaps are measured only on the inserts of single rows.
 const COMPOUND_INTERVAL: &str = "50ms";
+/// Shorter than most faults, so that the cancel request meets a commit that waits for a standby.
+pub(crate) const CANCEL_AFTER: &str = "300ms";
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(crate) struct ServerState {
@@ -73,6 +75,8 @@ pub(crate) struct ClientOptions {
     pub(crate) returns: bool,
     /// Stores the password with a single SCRAM iteration, so that logins need little CPU time.
     pub(crate) cheap_logins: bool,
+    /// Cancels each attempt that takes longer than [`CANCEL_AFTER`], as drivers do at their timeout.
+    pub(crate) cancels: bool,
     /// Logs which session proxy serves each attempt.
     pub(crate) proxied: bool,
     /// The hosts of members on which the client continuously polls and records `pg_is_in_recovery()`.
@@ -358,6 +362,9 @@ pub(crate) fn manifest(
     }
     if options.cheap_logins {
         arguments.push("--cheap-logins");
+    }
+    if options.cancels {
+        arguments.extend(["--cancel-after", CANCEL_AFTER]);
     }
     if options.proxied {
         arguments.push("--proxied");

@@ -292,6 +292,11 @@ pub(crate) async fn stop_replay(world: &E2eWorld, primary: &Victim) -> Result<()
     stop_processes(world, &primary.standby(world).await?, "postgres:*startup*").await
 }
 
+/// Keeps the primary's WAL from all standbys, which stay connected for a few seconds.
+pub(crate) async fn stop_streaming(world: &E2eWorld, primary: &Victim) -> Result<()> {
+    stop_processes(world, primary, "postgres:*walsender*").await
+}
+
 /// Holds up every clone from this member, because a clone begins with a checkpoint.
 pub(crate) async fn stop_checkpoints(world: &E2eWorld, victim: &Victim) -> Result<()> {
     stop_processes(world, victim, "postgres:*checkpointer*").await
@@ -329,6 +334,13 @@ pub(crate) async fn cordon_all(world: &E2eWorld) -> Result<()> {
         cordon(world, &node).await?;
     }
     Ok(())
+}
+
+/// Runs `kubectl drain`, which waits for the disruption budgets. The test clients stay, because they keep their logs.
+pub(crate) async fn drain(world: &E2eWorld, node: &str) -> Result<()> {
+    cordon(world, node).await?;
+    let options = ["--ignore-daemonsets", "--delete-emptydir-data", "--pod-selector=app!=matriarch-client"];
+    world.rig(&[&["kubectl", "drain", node][..], &options].concat()).await.map(drop)
 }
 
 async fn cordon(world: &E2eWorld, node: &str) -> Result<()> {

@@ -24,6 +24,7 @@ mod input;
 mod ldap;
 mod lifecycle;
 mod logical;
+mod maintenance;
 pub(crate) mod major_upgrade;
 mod metrics;
 mod migration;
@@ -126,7 +127,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
     scenario!(long "node-mute", "nothing leaves the primary's node, what others send reaches it", rig: true,
         |world| failover::cut_off(world, Fault::NodeMute)),
     scenario!(long "cut-from-peers", "the primary's node hears the API server and no other node", rig: true,
-        |world| failover::cut_from_peers(world)),
+        |world| failover::cut_off(world, Fault::CutFromPeers)),
     scenario!(long "agent-frozen", "the primary's agent stopped beside a healthy PostgreSQL", rig: true,
         |world| failover::run_fault(world, Fault::AgentFrozen)),
     scenario!(long "pod-frozen", "every process of the primary stopped, and resumed after the failover", rig: true,
@@ -299,10 +300,14 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| lifecycle::single(world)).side_by_side(),
     scenario!(long "retain", "deleted and made again with Retain while the third member leads", rig: false,
         |world| retain::adopted(world)).side_by_side(),
-    scenario!(long "stop-and-start", "scaled to 0 under load, and started with one member and with three", rig: true,
-        |world| lifecycle::stop_and_start(world, "continue")).side_by_side(),
-    scenario!(long "stop-with-block", "scaled to 0 and started again, with whenShort: block", rig: true,
-        |world| lifecycle::stop_and_start(world, "block")).side_by_side(),
+    scenario!(long "stop-and-start", "scaled to 0 under load, and started with one member and with three, with whenShort: continue", rig: true,
+        |world| lifecycle::stop_and_start(world, Some("continue"))).side_by_side(),
+    scenario!(long "stop-with-block", "the same with the default of whenShort", rig: true,
+        |world| lifecycle::stop_and_start(world, None)).side_by_side(),
+    scenario!(long "maintenance", "every node drained, a roll-out, a stop and a start: no human, and no commit on one volume", rig: true,
+        |world| maintenance::with_defaults(world)),
+    scenario!(long "maintenance-two-members", "the same with two members and whenShort: continue: no human, and no loss", rig: true,
+        |world| maintenance::with_two_members(world)),
     scenario!("kubectl", "kubectl diff shows no drift, and kubectl rollout restart replaces the members", rig: true,
         |world| lifecycle::use_kubectl(world)).side_by_side(),
     scenario!(long "addresses", "both Services at each address, by their full names, through a failover", rig: false,
@@ -363,7 +368,7 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| modes::arbitrary_user(world)).side_by_side(),
     scenario!(long "asynchronous", "without a quorum: the loss is limited and reported", rig: true,
         |world| modes::asynchronous(world)),
-    scenario!(long "block", "without any standby writes wait, reads go on, and nothing is lost", rig: false,
+    scenario!(long "block", "without any standby writes wait although they are cancelled, reads go on, and nothing is lost", rig: false,
         |world| block::without_standbys(world)),
     scenario!(long "majors", "PostgreSQL 15 and 19: formed, failed over, whole again", rig: false,
         |world| modes::majors(world)).needing("image=majors").side_by_side(),
@@ -375,6 +380,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| drivers::connect_with_old_names(world)).needing("image=drivers").side_by_side(),
     scenario!(long "drivers-pools", "each driver's pool goes on by itself after the primary's pod was deleted under load", rig: true,
         |world| drivers::recover(world)).needing("image=drivers").side_by_side(),
+    scenario!(long "drivers-timeouts", "psycopg, pgjdbc and pgx cancel commits that no standby has, and believe in no lost one", rig: true,
+        |world| drivers::believe_no_lost_commit(world)).needing("image=drivers"),
     scenario!(long "backup-failover", "archived and backed up to S3 through a failover, and restored into a second cluster", rig: true,
         |world| backup::restored(world)).side_by_side(),
     scenario!(long "backup-manual", "every command of the manual: backups, a drill, and recovery from bucket and key alone", rig: true,

@@ -109,7 +109,7 @@ fn java(source: &Path) -> Result<()> {
     fetch_jars(source)?;
     let mut compile = Command::new("javac");
     compile.args(["--release", "17", "-Xlint:all", "-Werror", "--class-path", "*"]);
-    compile.args(["Drivers.java", "Pools.java"]).current_dir(source);
+    compile.args(["Drivers.java", "Pools.java", "Timeouts.java"]).current_dir(source);
     command::run("build the Java program", compile)
 }
 

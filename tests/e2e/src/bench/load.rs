@@ -94,8 +94,12 @@ impl BackgroundLoad {
             Self::Pgbench | Self::Backlog => json!({"postgres": postgres}),
             Self::Busy => json!({"postgres": postgres, "resources": resources, "storage": storage}),
             // Use only two members, because all members share the memory and the disk of one machine.
+            // With `block`, the pause would last until the former primary has returned.
             Self::DirtyPages | Self::BusyLarge => {
-                json!({"postgres": postgres, "instances": 2, "resources": resources, "storage": storage})
+                json!({
+                    "instances": 2, "durability": {"whenShort": "continue"},
+                    "postgres": postgres, "resources": resources, "storage": storage,
+                })
             }
         }
     }

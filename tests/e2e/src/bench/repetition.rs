@@ -352,12 +352,13 @@ impl<S: System> InjectedFault<'_, S> {
         let Some(loss) = loss else {
             bail!("{} of {} acknowledged rows lost", line.lost, line.acknowledged);
         };
-        line.lost_bytes = Some(loss.bytes);
-        ensure!(loss.bytes <= loss.most, "{} bytes lost, more than {}", loss.bytes, loss.most);
+        line.lost_bytes = loss.bytes;
+        let Some(bytes) = loss.bytes else { return Ok(()) };
+        ensure!(bytes <= loss.most, "{bytes} bytes lost, more than {}", loss.most);
         // A second fault may cause a second failover. The status then shows only the loss of that second
         // failover, which may be 0.
         ensure!(
-            loss.bytes > 0 || self.conditions.then.is_some(),
+            bytes > 0 || self.conditions.then.is_some(),
             "{} acknowledged rows lost, but the system reports no loss",
             line.lost
         );

@@ -56,7 +56,8 @@ impl LeaderView {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Loss {
     /// The loss that the system reports.
-    pub(crate) bytes: i64,
+    /// `None` if nothing proves where the former primary's WAL ended.
+    pub(crate) bytes: Option<i64>,
     /// The limit on the loss that the system guarantees.
     pub(crate) most: i64,
 }
@@ -185,7 +186,7 @@ impl System for Matriarch {
                 u64::try_from(failover.at.0.as_microsecond()).is_ok_and(|at| at + 1_000_000 > since)
             });
             let most = i64::try_from(durability.max_lag.as_bytes())?;
-            let loss = new.and_then(|failover| failover.lost_bytes).map(|bytes| Some(Loss { bytes, most }));
+            let loss = new.map(|failover| Some(Loss { bytes: failover.lost_bytes, most }));
             Ok(loss.ok_or_else(|| format!("{failover:?}")))
         })
         .await

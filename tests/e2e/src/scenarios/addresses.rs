@@ -61,7 +61,7 @@ async fn wait_for_role(world: &E2eWorld, cluster: &Cluster, options: &str, is_st
 pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("tls").await?;
     let tls = json!({"secret": {"name": "mine"}, "caSecret": {"name": "root"}});
-    let change = json!({"spec": {"instances": 2, "tls": tls}});
+    let change = json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}, "tls": tls}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     expect_condition(world, &cluster, types::CERTIFICATES_VALID, "False", "there is no Secret").await?;

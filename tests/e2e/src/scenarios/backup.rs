@@ -133,7 +133,8 @@ pub(super) async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<S
 async fn start_cluster(world: &E2eWorld, topic: &str, instances: usize) -> Result<Cluster> {
     let namespace = world.namespace(topic).await?;
     store::start(world, &namespace).await?;
-    let change = json!({"spec": {"instances": instances, "backup": backup()}});
+    let durability = (instances == 2).then(|| json!({"whenShort": "block"}));
+    let change = json!({"spec": {"instances": instances, "durability": durability, "backup": backup()}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     cluster.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
     wait_for_backup(world, &cluster).await?;

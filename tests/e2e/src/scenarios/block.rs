@@ -1,14 +1,13 @@
-//! Tests `durability.whenShort: block`: writes are acknowledged only while enough standbys are available.
+//! Tests the default of `durability.whenShort`: writes are acknowledged only while enough standbys are available.
 
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::conditions::{reasons, types};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
-use serde_json::json;
 
 use crate::client::{ClientOptions, ClientPod, Judgement, gaps, list};
-use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT};
+use crate::cluster::{FORM_TIMEOUT, HEAL_TIMEOUT};
 use crate::faults;
 use crate::judge;
 use crate::scenarios::failover::leader_change;
@@ -23,15 +22,15 @@ const STALL_DURATION: Duration = Duration::from_secs(20);
 
 /// Cordons all nodes and deletes the pods of both standbys, so that their replacement pods stay pending.
 ///
-/// Fails if the primary removes its last standbys from the electorate, or refuses reads while writes are
-/// blocked. Also fails if an acknowledged write is lost, or the condition `QuorumAvailable` stays true.
+/// Fails if the primary removes its last standbys from the electorate, acknowledges a cancelled commit, or
+/// refuses reads while writes are blocked. Also fails if an acknowledged write is lost, or the
+/// condition `QuorumAvailable` stays true.
 pub(crate) async fn without_standbys(world: &E2eWorld) -> Result<()> {
-    let namespace = world.namespace("block").await?;
-    let change = json!({"spec": {"durability": {"acks": 1, "whenShort": "block"}}});
-    let cluster = Cluster::minimal(world, &namespace, &change).await?;
+    let cluster = world.new_cluster().await?;
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     // Point the reader at the write Service, to check that the primary still serves reads.
-    let options = ClientOptions { read_host: Some(cluster.write_host()), ..ClientOptions::default() };
+    let options =
+        ClientOptions { read_host: Some(cluster.write_host()), cancels: true, ..ClientOptions::default() };
     let client = ClientPod::start(world, &cluster, &options).await?;
 
     faults::cordon_all(world).await?;
@@ -79,7 +78,7 @@ pub(crate) async fn without_standbys(world: &E2eWorld) -> Result<()> {
     let logs = client.between(world, since, now()).await?;
     world.say(format!("gap from the stall on: {}; {}", gaps(&logs).0, leader_change(&before, &after)));
     client.finish(world, &cluster).await?;
-    world.remove_namespace(&namespace).await
+    world.remove_namespace(&cluster.namespace).await
 }
 
 fn writers(logs: &[Judgement]) -> impl Iterator<Item = &Judgement> {

@@ -12,7 +12,7 @@ use crate::world::E2eWorld;
 /// Fails if WAL without a commit stays, if WAL with one goes unasked, or if the plugin cannot discard it.
 pub(crate) async fn only_commits_need_a_person(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("diverged").await?;
-    let spec = json!({"spec": {"instances": 2, "storage": {"storageClass": "sized"},
+    let spec = json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}, "storage": {"storageClass": "sized"},
         "postgres": {"parameters": {"autovacuum": "off"}}}});
     let cluster = Cluster::minimal(world, &namespace, &spec).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;

@@ -4,6 +4,7 @@
 mod pools;
 mod programs;
 mod time_zones;
+mod timeouts;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use serde_json::json;
 pub(crate) use self::pools::{recover, write_during};
 use self::programs::{DriverPod, container};
 pub(crate) use self::time_zones::connect_with_old_names;
+pub(crate) use self::timeouts::believe_no_lost_commit;
 use crate::cluster::FORM_TIMEOUT;
 use crate::world::E2eWorld;
 

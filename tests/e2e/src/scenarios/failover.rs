@@ -10,7 +10,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::requests::{Request as _, Switchover};
-use serde_json::json;
 
 use crate::client::{ClientOptions, ClientPod, list};
 use crate::cluster::{Cluster, FORM_TIMEOUT, HANG_LIMIT, HEAL_TIMEOUT};
@@ -149,16 +148,6 @@ pub(crate) async fn cut_off(world: &E2eWorld, fault: Fault) -> Result<()> {
     Box::pin(cut_off_with_session(world, &cluster, fault)).await
 }
 
-/// Cuts off the primary from the other nodes, but not from the API server. `shrinkAfter` is long, because
-/// otherwise the primary could legitimately remove the standbys from the electorate and continue alone.
-pub(crate) async fn cut_from_peers(world: &E2eWorld) -> Result<()> {
-    let namespace = world.namespace("peers").await?;
-    let change = json!({"spec": {"failover": {"shrinkAfter": "5m"}}});
-    let cluster = Cluster::minimal(world, &namespace, &change).await?;
-    Box::pin(cut_off_with_session(world, &cluster, Fault::CutFromPeers)).await?;
-    world.remove_namespace(&namespace).await
-}
-
 /// Cuts off the primary's node while a client on that node stays connected to the primary.
 ///
 /// Fails if the isolated primary still acknowledges commits, or shrinks its electorate without writing the
@@ -169,6 +158,7 @@ async fn cut_off_with_session(world: &E2eWorld, cluster: &Cluster, fault: Fault)
     let primary = before.leader_pod()?.clone();
     let client = start_bystander(world, cluster, &before).await?;
     let inside = ClientOptions::beside(cluster, &primary.name, primary.node.clone());
+    let inside = ClientOptions { cancels: true, ..inside };
     let inside = ClientPod::start(world, cluster, &inside).await?;
 
     let since = now();

@@ -28,6 +28,12 @@ fn bad_specs() -> Vec<Case> {
         (json!({"durability": {"acks": 3}}), &["durability.acks", "write instances - 1 or less"]),
         (json!({"durability": {"acks": 0}}), &["spec.durability.acks", "1"]),
         (json!({"durability": {"whenShort": "panic"}}), &["whenShort", "continue", "block"]),
+        (json!({"instances": 2}), &["whenShort", "continue", "block"]),
+        (json!({"durability": {"acks": 2}}), &["whenShort", "continue", "block"]),
+        (
+            json!({"instances": 1, "pools": [{"name": "spare", "role": "spare"}]}),
+            &["whenShort", "continue", "block"],
+        ),
         (json!({"failover": {"detection": "100ms"}}), &["failover.detection", "500ms to 60s"]),
         (json!({"failover": {"detection": "2"}}), &["failover.detection", "500ms to 60s, such as 2s"]),
         (

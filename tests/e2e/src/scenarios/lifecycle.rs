@@ -37,6 +37,10 @@ pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     };
     cluster.wait_until(world, "the operator has observed the priority", HEAL_TIMEOUT, is_observed).await?;
     let before = make_leader(world, &cluster, &fourth, 4).await?;
+    let refusal =
+        request_instances(world, &cluster, 2).await.err().context("two members need no whenShort")?;
+    ensure!(format!("{refusal:#}").contains("whenShort"), "the refusal does not name the field: {refusal:#}");
+    cluster.patch(world, &json!({"spec": {"durability": {"whenShort": "block"}}})).await?;
     let history = ObjectHistory::watch(world, &cluster).await?;
     scale(world, &cluster, &client, 2).await?;
     let after = ensure_switched_over(world, &cluster, &history, &before, &fourth).await?;
@@ -60,7 +64,7 @@ pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     client.finish(world, &cluster).await
 }
 
-pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: &str) -> Result<()> {
+pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: Option<&str>) -> Result<()> {
     let namespace = world.namespace("stop").await?;
     let change =
         json!({"spec": {"durability": {"whenShort": when_short}, "failover": {"priorities": {"pg-2": 10}}}});
@@ -73,7 +77,10 @@ pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: &str) -> Result
     let master = seen.status().and_then(|status| status.master.as_ref());
     ensure!(master.is_none(), "the status of a stopped cluster names a primary: {seen}");
     let leader = seen.record.as_ref().and_then(|record| record.leader.as_ref());
-    ensure!(leader.is_some_and(|it| it.name.0 == "pg-0" && it.stopped), "pg-0 did not stop last: {seen}");
+    ensure!(
+        leader.is_some_and(|it| it.name.0 == "pg-0" && it.stopped),
+        "pg-0 did not stop as leader: {seen}"
+    );
     for instances in [1, 3] {
         request_instances(world, &cluster, instances).await?;
         cluster.wait_until_whole(world, instances, HEAL_TIMEOUT).await?;
@@ -83,7 +90,7 @@ pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: &str) -> Result
     world.remove_namespace(&namespace).await
 }
 
-async fn request_instances(world: &E2eWorld, cluster: &Cluster, instances: usize) -> Result<()> {
+pub(super) async fn request_instances(world: &E2eWorld, cluster: &Cluster, instances: usize) -> Result<()> {
     let api = clusters(world, &cluster.namespace);
     let scale = Patch::Merge(json!({"spec": {"replicas": instances}}));
     let scaled = api.patch_scale(&cluster.name, &PatchParams::default(), &scale).await;

@@ -22,7 +22,12 @@ const SCRAPES: usize = 11;
 /// Fails if the exporter lacks one of our names, or has another value for the server or for a quiet database.
 pub(crate) async fn compare(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("metrics").await?;
-    let cluster = Cluster::minimal(world, &namespace, &json!({"spec": {"instances": 2}})).await?;
+    let cluster = Cluster::minimal(
+        world,
+        &namespace,
+        &json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}}}),
+    )
+    .await?;
     let leader = cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?.leader_pod()?.name.clone();
     let page = format!("/api/v1/namespaces/{namespace}/pods/{leader}:{}/proxy/metrics", ports::HTTP);
     sql(world, &cluster, "CREATE ROLE exporter LOGIN PASSWORD 'test' IN ROLE pg_monitor").await?;

@@ -139,6 +139,7 @@ fn cluster_changes(name: &str, major: u8, instances: usize) -> Value {
     json!({"metadata": {"name": name}, "spec": {
         "version": major,
         "instances": instances,
+        "durability": {"whenShort": "block"},
         "bootstrap": {"init": {"database": "shop", "owner": "shop", "locale": "en_US.utf8"}},
     }})
 }

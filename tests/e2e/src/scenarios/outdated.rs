@@ -25,7 +25,8 @@ const SWITCH_SEGMENTS: &str = "do $$ begin for i in 1..40 loop \
 pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("outdated").await?;
     let parameters = json!({"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"});
-    let change = json!({"spec": {"instances": 2, "postgres": {"parameters": parameters}}});
+    let change = json!({"spec": {"instances": 2, "durability": {"whenShort": "block"},
+        "postgres": {"parameters": parameters}}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     cluster.patch(world, &json!({"spec": {"instances": 1}})).await?;

@@ -19,7 +19,12 @@ const CHOSEN: &str = "chosen-by-the-reader";
 /// Fails if the superuser's psql reaches a standby, or if a block leaves another password than it promises.
 pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("passwords-manual").await?;
-    let cluster = Cluster::minimal(world, &namespace, &json!({"spec": {"instances": 2}})).await?;
+    let cluster = Cluster::minimal(
+        world,
+        &namespace,
+        &json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}}}),
+    )
+    .await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     if cluster.leader(world).await? == names::pod(&cluster.name, 0) {
         switch_over(world, &cluster, None).await?;

@@ -61,7 +61,8 @@ async fn reserve_half_of_cpu(world: &E2eWorld, namespace: &str, node: &str) -> R
     Ok(())
 }
 
-/// Makes each node a zone. Fails if no leader is elected without the zone that has the leader and a standby.
+/// Makes each node a zone. Fails if no leader is elected without the zone that has the leader and a standby,
+/// or if `acrossZones` has no effect on a zone of two nodes.
 pub(crate) async fn zone_lost(world: &E2eWorld) -> Result<()> {
     let outcome = Box::pin(lose_leaders_zone(world)).await;
     outcome.and(label_zones(world, false).await)
@@ -79,10 +80,31 @@ async fn lose_leaders_zone(world: &E2eWorld) -> Result<()> {
             seen.standbys().find(|it| has_two(it.node.as_ref())).context("no zone has two members")?;
         switch_over(world, &cluster, Some(paired.name.clone())).await?;
     }
+    // Commits leave the leader's node by default, and here that is its zone.
+    expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "True", "").await?;
+    run_fault_on(world, &cluster, Fault::NodePower, 4).await?;
+    world.remove_namespace(&namespace).await?;
+    Box::pin(leave_zone_of_two_nodes(world)).await
+}
+
+async fn leave_zone_of_two_nodes(world: &E2eWorld) -> Result<()> {
+    put_two_nodes_in_one_zone(world).await?;
+    let cluster = world.new_cluster().await?;
+    let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
+    if seen.leader_pod()?.node.as_deref() == Some("node2") {
+        switch_over(world, &cluster, None).await?;
+    }
     expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "False", "acrossZones: true").await?;
     cluster.patch(world, &json!({"spec": {"durability": {"acrossZones": true}}})).await?;
-    expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "True", "").await?;
-    run_fault_on(world, &cluster, Fault::NodePower, 4).await
+    expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "True", "").await
+}
+
+/// Only `node2` has a zone of its own.
+async fn put_two_nodes_in_one_zone(world: &E2eWorld) -> Result<()> {
+    label_zones(world, true).await?;
+    let in_first_zone = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "zone-node1"}}});
+    merge_patch(&Api::<Node>::all(world.client.clone()), "node3", &in_first_zone).await?;
+    Ok(())
 }
 
 /// Fails if the manual's required spread lets two members share a zone, or does not go on when a third zone appears.
@@ -92,9 +114,7 @@ pub(crate) async fn required_spread(world: &E2eWorld) -> Result<()> {
 }
 
 async fn wait_for_third_zone(world: &E2eWorld) -> Result<()> {
-    label_zones(world, true).await?;
-    let in_first_zone = json!({"metadata": {"labels": {"topology.kubernetes.io/zone": "zone-node1"}}});
-    merge_patch(&Api::<Node>::all(world.client.clone()), "node3", &in_first_zone).await?;
+    put_two_nodes_in_one_zone(world).await?;
     let page = include_str!("../../../../docs/reference/placement.md");
     let spread = ManualWalkthrough::new(world, &[page]).await?.yaml("minDomains")?;
     let cluster = Cluster::minimal(world, &world.namespace("spread").await?, &spread).await?;

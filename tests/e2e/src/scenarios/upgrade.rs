@@ -47,9 +47,8 @@ async fn change_versions(
     let mut earlier = json!({"image": {"tag": "earlier", "digest": null}, "postgresImages": {"19": null}});
     release.install(world, tree, &earlier).await?;
     let mut running = Vec::new();
-    for (name, instances) in [("pg", 3), ("single", 1)] {
-        let change = json!({"metadata": {"name": name}, "spec": {"instances": instances}});
-        let cluster = Cluster::minimal(world, namespace, &change).await?;
+    for (name, instances) in [("pg", 3), ("pair", 2), ("single", 1)] {
+        let cluster = apply_manifest(world, namespace, name, instances).await?;
         wait_for_agents(world, &cluster, instances, ":earlier").await?;
         let options = ClientOptions { only_kept: true, secret_key: Some("uri"), ..ClientOptions::default() };
         let client = ClientPod::start(world, &cluster, &options).await?;
@@ -78,7 +77,9 @@ async fn change_versions(
     }
 
     release.restore(world).await?;
-    for (_, cluster, ..) in &running {
+    for (_, cluster, instances, _) in &running {
+        // The manifest of two members lacks `whenShort`, and applies only because the old default is stored.
+        apply_manifest(world, namespace, &cluster.name, *instances).await?;
         cluster.patch(world, &json!({"spec": {"update": {"strategy": "manual"}}})).await?;
     }
     release.install(world, &world.tree, &json!({"postgresImages": {"17": NEWER_POSTGRES}})).await?;
@@ -96,6 +97,10 @@ async fn change_versions(
         }
         if let Some(proxies) = proxies_of(cluster) {
             proxies.expect_reported().await?;
+        }
+        if *instances > 2 {
+            // The user takes the new default while the earlier agents still run.
+            cluster.patch(world, &json!({"spec": {"durability": {"whenShort": null}}})).await?;
         }
         if *instances > 1 {
             run_fault_on(world, cluster, Fault::Delete, *instances).await?;
@@ -135,6 +140,11 @@ async fn change_versions(
         client.finish(world, &cluster).await?;
     }
     Ok(())
+}
+
+async fn apply_manifest(world: &E2eWorld, namespace: &str, name: &str, instances: usize) -> Result<Cluster> {
+    let change = json!({"metadata": {"name": name}, "spec": {"instances": instances}});
+    Cluster::minimal(world, namespace, &change).await
 }
 
 /// Sets `work_mem` and waits until it takes effect. This shows that the operator and the agents work

@@ -33,7 +33,12 @@ const SAMPLE: &str = "orders_count{state=\"open\"} 2";
 
 pub(crate) async fn run(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("queries").await?;
-    let cluster = Cluster::minimal(world, &namespace, &json!({"spec": {"instances": 2}})).await?;
+    let cluster = Cluster::minimal(
+        world,
+        &namespace,
+        &json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}}}),
+    )
+    .await?;
     let before = cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     let block = |words| {
         let mut blocks = MANUAL.split("```").skip(1).step_by(2).filter_map(|it| Some(it.split_once('\n')?.1));

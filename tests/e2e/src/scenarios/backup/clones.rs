@@ -61,7 +61,9 @@ pub(crate) async fn damage_only_copy(world: &E2eWorld) -> Result<()> {
 }
 
 async fn add_member_from_backup(world: &E2eWorld, cluster: &Cluster, ordinal: u8) -> Result<()> {
-    cluster.patch(world, &json!({"spec": {"instances": ordinal + 1}})).await?;
+    cluster
+        .patch(world, &json!({"spec": {"instances": ordinal + 1, "durability": {"whenShort": "block"}}}))
+        .await?;
     cluster.wait_until_whole(world, usize::from(ordinal + 1), HEAL_TIMEOUT).await?;
     let pod = names::pod(&cluster.name, ordinal.into());
     let log = world.api::<Pod>(&cluster.namespace).logs(&pod, &LogParams::default()).await?;

@@ -20,7 +20,10 @@ const FOUND_BY_INDEX: &str = "SET enable_seqscan = off;
 pub(crate) async fn change_sort_order(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("collations").await?;
     store::start(world, &namespace).await?;
-    let spec = json!({"instances": 2, "backup": backup(), "bootstrap": {"init": {"locale": "en_US.utf8"}}});
+    let spec = json!({
+        "instances": 2, "durability": {"whenShort": "continue"},
+        "backup": backup(), "bootstrap": {"init": {"locale": "en_US.utf8"}},
+    });
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": spec})).await?;
     let before = cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     let image = before.leader_pod()?.image.clone().context("the leader has no image")?;

@@ -22,7 +22,7 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
     sql(world, &first, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     first.delete_and_wait(world).await?;
     let create = async |instances| {
-        let change = json!({"spec": {"instances": instances, "backup": backup()}});
+        let change = json!({"spec": {"instances": instances, "durability": {"whenShort": "block"}, "backup": backup()}});
         Cluster::minimal(world, &first.namespace, &change).await
     };
     let cluster = create(2).await?;

@@ -33,7 +33,7 @@ const ROWS: &str = "SELECT string_agg(a::text, ',' ORDER BY a) FROM kept";
 pub(crate) async fn go_back_and_return(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("in-place").await?;
     let manifest = json!({"spec": {
-        "instances": 2, "services": {"write": {"type": "NodePort"}},
+        "instances": 2, "durability": {"whenShort": "block"}, "services": {"write": {"type": "NodePort"}},
         "backup": {"repositories": [{"name": "local", "volume": {"size": "1Gi"}}]},
     }});
     let cluster = Cluster::minimal(world, &namespace, &manifest).await?;

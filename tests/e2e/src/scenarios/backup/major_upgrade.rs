@@ -86,7 +86,8 @@ impl<'a> Estate<'a> {
         store::start(world, &namespace).await?;
         let volume = json!({"name": "near", "volume": {"size": "1Gi"}, "encryptionSecret": store::KEY});
         let change = json!({"spec": {
-            "version": 17, "instances": 2, "storage": {"size": "4Gi"}, "deletionPolicy": "Delete",
+            "version": 17, "instances": 2, "durability": {"whenShort": "block"},
+            "storage": {"size": "4Gi"}, "deletionPolicy": "Delete",
             "logicalReplication": {"enabled": true}, "backup": {"repositories": [store::s3(), volume]},
             "pools": [{"name": "reporting", "role": "reporting"}, {"name": "shadow", "role": "delayed", "delay": "1h"}],
         }});

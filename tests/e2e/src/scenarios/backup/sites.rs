@@ -25,7 +25,8 @@ const NOTES: &str = "SELECT string_agg(note, ' ' ORDER BY note) FROM notes";
 fn manifest_for_rig(manual: &mut ManualWalkthrough, home: &str, instances: usize) -> Result<Value> {
     let mut spec = manual.yaml("partner: west")?["spec"].take();
     use_store_of(home, &mut spec)?;
-    Ok(json!({"spec": {"instances": instances, "site": spec["site"], "backup": spec["backup"],
+    Ok(json!({"spec": {"instances": instances, "durability": {"whenShort": "block"},
+        "site": spec["site"], "backup": spec["backup"],
         "appPasswordSecret": spec["appPasswordSecret"], "superuserPasswordSecret": spec["superuserPasswordSecret"]}}))
 }
 
@@ -71,7 +72,8 @@ async fn set_up(
     let mut manifest = manifest_for_rig(manual, &home, instances)?;
     // The reader's cluster has one repository, with a generated key.
     let main = json!({"name": "main", "s3": manifest["spec"]["backup"]["repositories"][0]["s3"]});
-    let before = json!({"spec": {"instances": instances, "backup": {"repositories": [main]}}});
+    let before = json!({"spec": {"instances": instances, "durability": {"whenShort": "block"},
+        "backup": {"repositories": [main]}}});
     let east = Cluster::minimal(world, &home, &before).await?;
     east.wait_until_whole(world, instances, FORM_TIMEOUT).await?;
     sql(world, &east, "CREATE TABLE notes AS SELECT 'before' AS note").await?;

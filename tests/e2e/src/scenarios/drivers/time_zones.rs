@@ -20,7 +20,7 @@ const LOCAL_TIMES: &str = "SELECT string_agg(to_char(at AT TIME ZONE zone, 'HH24
 /// Fails if pgjdbc cannot log in from a JVM whose zone has an old name, directly or through the proxy.
 pub(crate) async fn connect_with_old_names(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("time-zones").await?;
-    let spec = json!({"instances": 2, "proxy": {}});
+    let spec = json!({"instances": 2, "durability": {"whenShort": "block"}, "proxy": {}});
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": spec})).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     expect_condition(world, &cluster, types::PROXY_READY, "True", "").await?;

@@ -25,7 +25,8 @@ fn listing(change: &Value) -> Value {
 pub(crate) async fn add_and_break(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("extension-images").await?;
     store::start(world, &namespace).await?;
-    let spec = json!({"version": 18, "instances": 2, "imagePullPolicy": "Never", "backup": store::backup()});
+    let spec = json!({"version": 18, "instances": 2, "durability": {"whenShort": "continue"},
+        "imagePullPolicy": "Never", "backup": store::backup()});
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": spec})).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
     let good = listing(&json!({}));

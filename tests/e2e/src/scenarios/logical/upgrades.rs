@@ -77,7 +77,8 @@ pub(crate) async fn lose_slot(world: &E2eWorld) -> Result<()> {
 /// Returns once Debezium streams.
 async fn start(world: &E2eWorld, members: u8, version: i32) -> Result<(Cluster, Debezium)> {
     let mut manual = ManualWalkthrough::new(world, &[PAGE]).await?;
-    let spec = json!({"version": version, "instances": members, "logicalReplication": {"enabled": true}});
+    let spec = json!({"version": version, "instances": members, "durability": {"whenShort": "block"},
+        "logicalReplication": {"enabled": true}});
     let cluster = create(world, &spec).await?;
     let role: PostgresRole = serde_json::from_value(manual.yaml("PostgresRole")?)?;
     create_and_wait(world, &world.api(&cluster.namespace), &role, |role| role.status.as_ref()).await?;

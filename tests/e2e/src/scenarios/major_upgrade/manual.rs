@@ -20,7 +20,8 @@ const PAGE: &str = include_str!("../../../../../docs/major-upgrade.md");
 
 /// Fails if the check upgrades, if a session ends or loses a row, or if the standby is cloned.
 pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
-    let cluster = create(world, &json!({"version": 15, "instances": 2})).await?;
+    let cluster =
+        create(world, &json!({"version": 15, "instances": 2, "durability": {"whenShort": "block"}})).await?;
     let mut page = ManualWalkthrough::new(world, &[PAGE]).await?;
     page.set("OPTIONS", &format!("--yes --without-backup --max-pause {MAX_PAUSE_SECONDS}s"));
     sql(world, &cluster, RELATIONS).await?;

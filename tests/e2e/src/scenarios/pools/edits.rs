@@ -15,7 +15,9 @@ use crate::world::E2eWorld;
 
 pub(crate) async fn edit(world: &E2eWorld) -> Result<()> {
     let pool = changed(reporting(), &json!({"storage": {"size": "2Gi"}}));
-    let cluster = create(world, &json!({"instances": 1, "pools": [pool]})).await?;
+    let cluster =
+        create(world, &json!({"instances": 1, "durability": {"whenShort": "block"}, "pools": [pool]}))
+            .await?;
     let first = whole(world, &cluster).await?;
     let claim = claim_uid(world, &cluster, REPORTING).await?;
     let claims = world.api::<PersistentVolumeClaim>(&cluster.namespace);

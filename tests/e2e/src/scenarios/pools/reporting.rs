@@ -59,7 +59,10 @@ pub(crate) async fn run_long_query(world: &E2eWorld) -> Result<()> {
 
 pub(crate) async fn stay_passive(world: &E2eWorld) -> Result<()> {
     let pools = [reporting(), shadow("1h")];
-    let cluster = create(world, &json!({"instances": 2, "pools": pools})).await?;
+    // With `block`, the measured gap would last until the second member has returned.
+    let cluster =
+        create(world, &json!({"instances": 2, "durability": {"whenShort": "continue"}, "pools": pools}))
+            .await?;
     let senders = "SELECT string_agg(sync_state, ',' ORDER BY sync_state) FROM pg_stat_replication";
     ensure_answer(world, &cluster, &cluster.leader(world).await?, senders, "async,async,quorum").await?;
 

@@ -25,7 +25,11 @@ const IS_MISSING: &str = "SELECT to_regclass('orders') IS NULL";
 const DELAY_METRIC: &str = "matriarch_agent_replay_delay_seconds";
 
 pub(crate) async fn hold_shadow(world: &E2eWorld) -> Result<()> {
-    let cluster = create(world, &json!({"instances": 2, "pools": [shadow("1m")]})).await?;
+    let cluster = create(
+        world,
+        &json!({"instances": 2, "durability": {"whenShort": "block"}, "pools": [shadow("1m")]}),
+    )
+    .await?;
     sql(world, &cluster, "CREATE TABLE orders AS SELECT 1 AS id").await?;
     let created = Instant::now();
     let first = leader_time(world, &cluster).await?;

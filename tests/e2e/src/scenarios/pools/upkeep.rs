@@ -24,7 +24,8 @@ const ROWS: &str = "SELECT count(*) FROM kept";
 pub(crate) async fn keep_up(world: &E2eWorld) -> Result<()> {
     let backup = json!({"from": "standby", "repositories": [{"name": "local", "volume": {"size": "1Gi"}}]});
     let pools = [reporting(), spare(), shadow("1h")];
-    let spec = json!({"instances": 1, "pools": pools, "backup": backup, "proxy": {"replicas": 1}});
+    let spec = json!({"instances": 1, "durability": {"whenShort": "block"},
+        "pools": pools, "backup": backup, "proxy": {"replicas": 1}});
     let cluster = create(world, &spec).await?;
     expect_condition(world, &cluster, types::BACKUP_HEALTHY, "True", "").await?;
     expect_condition(world, &cluster, types::PROXY_READY, "True", "").await?;
@@ -80,8 +81,9 @@ pub(crate) async fn keep_up(world: &E2eWorld) -> Result<()> {
 }
 
 pub(crate) async fn replace_authority(world: &E2eWorld) -> Result<()> {
+    let pools = [reporting(), spare(), shadow("168h")];
     let cluster =
-        create(world, &json!({"instances": 1, "pools": [reporting(), spare(), shadow("168h")]})).await?;
+        create(world, &json!({"instances": 1, "durability": {"whenShort": "block"}, "pools": pools})).await?;
     Box::pin(certificates::replace_authority(world, &cluster)).await?;
     for host in [format!("pg--reporting.{}.svc", cluster.namespace), cluster.member_host(SHADOW)] {
         ensure!(connect_verified(world, &cluster, &format!("host={host}")).await?, "{host} is a primary");

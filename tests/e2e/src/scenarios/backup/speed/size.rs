@@ -49,7 +49,7 @@ async fn measure_size(world: &E2eWorld, tables: u32) -> Result<String> {
     };
 
     let began = Instant::now();
-    cluster.patch(world, &json!({"spec": {"instances": 2}})).await?;
+    cluster.patch(world, &json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}}})).await?;
     cluster.wait_until_whole(world, 2, COPY_TIMEOUT).await?;
     let clone = began.elapsed().as_secs_f64();
     let mut largest = peak(&cluster, 0).await?.max(peak(&cluster, 1).await?);
