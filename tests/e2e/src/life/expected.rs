@@ -7,11 +7,14 @@ use serde_json::Value;
 
 use super::entry::Allowance;
 use super::rights::TeamRights;
+use crate::cluster::merge;
 
 /// The name of the PostgresCluster at each site.
 pub(crate) const CLUSTER: &str = "pg";
 /// The limit for all pools of all sites together, because the rig shares one machine.
 pub(crate) const MOST_MEMBERS: u64 = 5;
+/// The values of `durability.whenShort`. `None` omits the field.
+pub(crate) const WHEN_SHORT: [Option<&str>; 3] = [None, Some("block"), Some("continue")];
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Expected {
@@ -106,6 +109,23 @@ impl ExpectedSite {
     pub(crate) fn electable(&self) -> u64 {
         let spares = self.pools().iter().filter(|pool| pool["role"] == "spare");
         self.instances() + spares.map(pool_size).sum::<u64>()
+    }
+
+    /// Whether the loss of one standby would stop writes, so that a spec without `whenShort` is refused.
+    pub(crate) fn must_state_when_short(&self) -> bool {
+        let acks = self.manifest["spec"]["durability"]["acks"].as_u64().unwrap_or(1);
+        self.instances() > 0 && (2..acks + 2).contains(&self.electable())
+    }
+
+    /// Applies a merge patch for the spec. If the result needs a `whenShort`, it gets `choice`. Returns the whole patch.
+    pub(crate) fn edit(&mut self, change: &Value, choice: &str) -> Value {
+        let mut change = change.clone();
+        merge(&mut self.manifest["spec"], &change);
+        if self.must_state_when_short() && self.manifest["spec"]["durability"]["whenShort"].is_null() {
+            change["durability"]["whenShort"] = choice.into();
+            merge(&mut self.manifest["spec"], &change);
+        }
+        change
     }
 
     pub(crate) fn members(&self) -> u64 {

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use super::clients::Clients;
 use super::entry::{Allowance, Effect};
 use super::expected::{CLUSTER, Expected};
-use crate::cluster::{Cluster, merge};
+use crate::cluster::Cluster;
 use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::world::E2eWorld;
@@ -145,9 +145,12 @@ impl Life<'_> {
 
     /// Applies a merge patch to the spec of a site, and to its expected manifest.
     pub(crate) async fn edit_at(&self, site: usize, change: &Value) -> Result<()> {
+        let change = self.expect(|expected| {
+            let choice = if expected.round.number.is_multiple_of(2) { "block" } else { "continue" };
+            expected.sites[site].edit(change, choice)
+        });
         self.say(format!("edit {change}"));
         let patch = json!({"spec": change});
-        self.expect(|expected| merge(&mut expected.sites[site].manifest, &patch));
         let cluster = self.cluster_at(site);
         let attempt = async || match cluster.patch(self.world, &patch).await {
             Err(error) if !is_invalid(&error) => Err(error),
@@ -193,7 +196,7 @@ impl Life<'_> {
 }
 
 /// Whether the API server has refused an object, so that another attempt is useless.
-fn is_invalid(error: &anyhow::Error) -> bool {
+pub(super) fn is_invalid(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(kube::Error::Api(status)) if [400, 422].contains(&status.code))
 }
 
@@ -210,6 +213,7 @@ fn inverse(before: &Value, change: &Value) -> Value {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::merge;
 
     #[test]
     fn an_edit_is_taken_back() {

@@ -7,9 +7,11 @@
 //! 4. `calm`: a round without a fault had no failover, clone or restart.
 //! 5. `backups`: WAL reaches each repository, and a drawn moment can be restored.
 //! 6. `piles`: nothing piles up.
+//! 7. `durability`: a commit needs a second node, and a spec that must state `whenShort` cannot omit it.
 
 mod backups;
 mod calm;
+mod durability;
 mod logs;
 mod partner;
 mod patience;
@@ -64,6 +66,7 @@ impl Judges {
         let seen = Box::pin(settled::wait_until_settled(life)).await?;
         let settled_at = now();
         life.say("the cluster has settled");
+        Box::pin(durability::ensure_choice_is_demanded(life)).await?;
         Box::pin(super::rights::ensure_rights(life)).await?;
         Box::pin(backups::ensure_archived(world, cluster, &seen, clients)).await?;
         let idle = piles::IdlePeriod::begin(&self.line_counts);

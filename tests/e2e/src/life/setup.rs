@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Life;
 use super::dice::Dice;
-use super::expected::{CLUSTER, Expected, ExpectedSite, MOST_MEMBERS, ObjectStore};
+use super::expected::{CLUSTER, Expected, ExpectedSite, MOST_MEMBERS, ObjectStore, WHEN_SHORT};
 use crate::cluster::{Cluster, merge};
 use crate::scenarios::backup::store;
 use crate::steps::{read_secret, set_secret};
@@ -22,7 +22,7 @@ pub(crate) fn draw_first_state(dice: &mut Dice, has_partner: bool) -> Expected {
         "instances": dice.pick([2, 3, 3, 3]),
         "storage": {"size": "2Gi", "storageClass": "sized"},
         "resources": {"requests": {"cpu": "50m", "memory": "256Mi"}, "limits": {"memory": "768Mi"}},
-        "durability": {"whenShort": dice.pick(["continue", "block"]), "acrossZones": dice.one_in(3)},
+        "durability": {"whenShort": dice.pick(WHEN_SHORT), "acrossZones": dice.one_in(3)},
         "bootstrap": {"init": {"walSegmentSize": dice.pick(["1Mi", "4Mi", "4Mi", "16Mi"])}},
         // With the shortest interval, most rounds meet a checkpoint that is under way.
         "postgres": {"parameters": {"checkpoint_timeout": "30s"}},
@@ -55,6 +55,11 @@ pub(crate) fn draw_first_state(dice: &mut Dice, has_partner: bool) -> Expected {
     };
     if has_partner {
         add_partner(&mut expected);
+    }
+    for site in &mut expected.sites {
+        let when_short = site.manifest["spec"]["durability"]["whenShort"].take();
+        let when_short = when_short.as_str().or(site.must_state_when_short().then_some("block"));
+        merge(&mut site.manifest["spec"], &json!({"durability": {"whenShort": when_short}}));
     }
     expected
 }

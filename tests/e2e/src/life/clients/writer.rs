@@ -91,6 +91,7 @@ impl Writer {
         };
         let mut arguments = vec!["write", "--id", &id, "--ca-file", "/app/ca.crt", "--host", &route.host];
         arguments.extend(PACE);
+        arguments.extend(["--cancel-after", client::CANCEL_AFTER]);
         let mut manifest = client::manifest(world, cluster, &options, &id, &pod);
         manifest["spec"]["containers"][0]["args"] = json!(arguments);
         manifest["spec"]["hostAliases"] = json!([{"ip": route.address, "hostnames": [route.host]}]);

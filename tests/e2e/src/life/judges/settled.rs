@@ -11,7 +11,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::patience::{Finding, wait_for};
-use super::rows;
+use super::{durability, rows};
 use crate::cluster::{Cluster, merge};
 use crate::life::Life;
 use crate::life::clients::Clients;
@@ -77,7 +77,9 @@ async fn check(world: &E2eWorld, cluster: &Cluster, clients: &Clients) -> Result
     }
     let spares = object.spec.pools.iter().filter(|pool| !pool.role.is_passive()).map(|pool| pool.instances);
     let electable = usize::try_from(object.spec.instances + spares.sum::<i32>())?;
-    let mut lack = lack_in_status(object).or_else(|| seen.deficiency(electable));
+    let mut lack = lack_in_status(object)
+        .or_else(|| seen.deficiency(electable))
+        .or_else(|| durability::commits_on_one_node(&seen));
     if lack.is_none() {
         lack = unready_declaration(world, cluster).await?;
     }

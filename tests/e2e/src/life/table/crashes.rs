@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::Result;
 
 use crate::cluster::Cluster;
-use crate::faults::Fault;
+use crate::faults::{self, Fault, Victim};
 use crate::life::Life;
 use crate::life::dice::Dice;
 use crate::life::entry::{Effect, Entry, EntryKind};
@@ -20,6 +20,14 @@ pub(super) const ENTRIES: &[Entry] = &[
         allows: &[],
         shows: &[],
         run: |life, mut dice| Box::pin(hit_primary(life, draw_crash(&mut dice))),
+    },
+    Entry {
+        name: "unstreamed-crash",
+        kind: EntryKind::Fault,
+        may_be_drawn: |expected| expected.site().electable() > 1,
+        allows: &[],
+        shows: &[],
+        run: |life, _| Box::pin(crash_with_cancelled_commits(life)),
     },
     Entry {
         name: "standby-crashes",
@@ -74,6 +82,18 @@ pub(super) async fn hit_in(
 async fn hit_primary(life: &Life<'_>, fault: Fault) -> Result<Effect> {
     let seen = life.snapshot().await?;
     Ok(hit(life, fault, seen.leader_pod().ok()).await)
+}
+
+/// The primary's WAL stops reaching its standbys, the clients cancel their commits, and then it crashes.
+async fn crash_with_cancelled_commits(life: &Life<'_>) -> Result<Effect> {
+    let seen = life.snapshot().await?;
+    let stop =
+        async { faults::stop_streaming(life.world, &Victim::of(&life.cluster(), seen.leader_pod()?)?).await };
+    if let Err(error) = stop.await {
+        return Ok(Effect::Missed(format!("{error:#}")));
+    }
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    Ok(hit(life, Fault::Container, seen.leader_pod().ok()).await)
 }
 
 async fn crash_standby(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::life::Life;
 use crate::life::dice::Dice;
 use crate::life::entry::{Allowance, Effect, Entry, EntryKind, Sign};
-use crate::life::expected::Expected;
+use crate::life::expected::{Expected, ExpectedSite, WHEN_SHORT};
 
 pub(super) const ENTRIES: &[Entry] = &[
     Entry {
@@ -120,11 +120,12 @@ fn feature_edits(expected: &Expected) -> Vec<Value> {
         let proxy = (spec["proxy"]["mode"] != mode).then(|| json!({"mode": mode, "gracePeriod": "10s"}));
         edits.push(json!({"proxy": proxy}));
     }
-    if spec["durability"]["whenShort"] == "block" {
-        edits.push(json!({"durability": {"whenShort": "continue"}}));
-    } else if expected.sites.iter().all(|site| site.instances() > 1) {
-        edits.push(json!({"durability": {"whenShort": "block"}}));
-    }
+    let may_omit = !expected.sites.iter().any(ExpectedSite::must_state_when_short);
+    let is_possible = |value: &Option<&str>| {
+        *value != spec["durability"]["whenShort"].as_str() && (may_omit || value.is_some())
+    };
+    let values = WHEN_SHORT.into_iter().filter(is_possible);
+    edits.extend(values.map(|value| json!({"durability": {"whenShort": value}})));
     // Slots do not move to another site.
     if !expected.has_partner() {
         let logical = spec["logicalReplication"].is_null().then(|| json!({"enabled": true}));
@@ -136,8 +137,7 @@ fn feature_edits(expected: &Expected) -> Vec<Value> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::merge;
-    use crate::life::expected::{ExpectedSite, MOST_MEMBERS};
+    use crate::life::expected::MOST_MEMBERS;
     use crate::life::setup::draw_first_state;
 
     #[test]
@@ -150,7 +150,11 @@ mod tests {
             for edits in [parameter_edits, memory_edits, pool_edits, feature_edits].repeat(10) {
                 let Some(change) = dice.pick(edits(&expected)) else { continue };
                 let before = parse(expected.spec());
-                merge(&mut expected.sites[0].manifest["spec"], &change);
+                expected.sites[0].edit(&change, "block");
+                for site in &expected.sites {
+                    let is_stated = site.manifest["spec"]["durability"]["whenShort"].is_string();
+                    assert!(is_stated || site.electable() != 2, "{change} gives {}", site.manifest);
+                }
                 assert_ne!(parse(expected.spec()), before, "{change}");
                 assert!(expected.sites.iter().map(ExpectedSite::members).sum::<u64>() <= MOST_MEMBERS);
             }

@@ -27,7 +27,7 @@ pub(crate) const NEVER_DRAWN: &[NeverDrawn] = &[
         those: &["volume-lost"],
         excuse: Excuse::Manual {
             page: "operations.md",
-            sentence: "The start needs the volume of `pg-0`, because it alone has the last writes.",
+            sentence: "that may have the last writes, with their volumes.",
         },
     },
     NeverDrawn {

@@ -127,7 +127,7 @@ async fn hurt_node(life: &Life<'_>, mut dice: Dice, supply: Supply) -> Result<Ef
         Supply::Network => faults::cut(life.world, &node).await?,
     }
     let kubelet = format!("/api/v1/nodes/{node}/proxy/healthz");
-    // The longest time outlasts the 30 s for which an election waits for all members.
+    // The longest time outlasts the 30 s for which an election waits for all members under `whenShort: continue`.
     hold(life, dice, [4, 12, 35], life.world.get(&kubelet)).await
 }
 

@@ -76,11 +76,10 @@ async fn switch_over(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
     }
 }
 
-/// The values that `instances` may change to. With `whenShort: block`, a single member could not commit.
+/// The values that `instances` may change to.
 fn other_sizes(expected: &Expected) -> Vec<u64> {
     let present = expected.site().instances();
-    let least = if expected.spec()["durability"]["whenShort"] == "block" { 2 } else { 1 };
-    (least..=(present + expected.room()).min(4)).filter(|size| *size != present).collect()
+    (1..=(present + expected.room()).min(4)).filter(|size| *size != present).collect()
 }
 
 async fn scale(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
