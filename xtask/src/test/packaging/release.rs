@@ -102,7 +102,8 @@ fn fail_over() -> Result<()> {
     };
     let sql =
         |pod, statement| kubectl(["exec", pod, "--", "psql", "--username=postgres", "-XqAtc", statement]);
-    kubectl(["patch", "postgrescluster/pg", "--type=merge", r#"--patch={"spec":{"instances":2}}"#])?;
+    let two_members = r#"--patch={"spec":{"instances":2,"durability":{"whenShort":"continue"}}}"#;
+    kubectl(["patch", "postgrescluster/pg", "--type=merge", two_members])?;
     wait_until("no standby joins", &|status| !status["electorates"][0]["members"][0].is_null())?;
     sql("pg-0", "CREATE TABLE kept AS SELECT 1 AS a")?;
     kubectl(["delete", "pod/pg-0", "--force", "--grace-period=0"])?;
