@@ -1,16 +1,20 @@
-//! The code that runs in PostgreSQL. It blocks SIGINT and SIGTERM during a commit, because only they end its wait.
+//! The code that runs in PostgreSQL. It puts SIGINT and SIGTERM off during a commit, because only they end its wait.
 //!
-//! Each server process has one thread. An error leaves these functions by `longjmp`, so they own nothing to drop.
+//! It replaces their handlers, since a signal mask would not cover the threads that an extension has started.
+//! An error leaves these functions by `longjmp`, so they own nothing to drop.
 
 #![allow(unsafe_code, unsafe_op_in_unsafe_fn, reason = "nearly every line uses a symbol of the server")]
 
 use core::ffi::{CStr, c_char, c_void};
-use core::ptr::null_mut;
+use core::ptr::{null, null_mut};
+use core::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 type Pointer = *mut c_void;
+/// Room for a `struct sigaction`, which is only saved and put back.
+type SignalAction = [u64; 32];
 type UtilityHook = unsafe extern "C" fn(Pointer, Pointer, bool, u32, Pointer, Pointer, Pointer, Pointer);
 
-// These have the same types in PostgreSQL 15 to 19. The last two come from the server's C library.
+// These have the same types in PostgreSQL 15 to 19. The last four come from the server's C library.
 unsafe extern "C" {
     static ActivePortal: Pointer;
     static LogRepWorkerWalRcvConn: Pointer;
@@ -19,6 +23,7 @@ unsafe extern "C" {
     static mut ProcDiePending: i32;
     static mut QueryCancelPending: i32;
     static mut ProcessUtility_hook: Option<UtilityHook>;
+    #[rustfmt::skip]
     fn standard_ProcessUtility(
         _: Pointer,
         _: Pointer,
@@ -40,7 +45,9 @@ unsafe extern "C" {
     fn SyncRepWaitForLSN(position: u64, is_commit: bool);
     fn XLogFlush(position: u64);
     fn atoi(text: *const c_char) -> i32;
-    fn sigprocmask(how: i32, set: *const [u64; 16], before: *mut [u64; 16]) -> i32;
+    fn raise(signal: i32) -> i32;
+    fn sigaction(signal: i32, action: *const SignalAction, before: *mut SignalAction) -> i32;
+    fn signal(signal: i32, handler: unsafe extern "C" fn(i32)) -> Pointer;
 }
 
 // Values of `XactEvent`, `GucContext`, `GucSource` and `SyncCommitLevel`, and of Linux.
@@ -52,9 +59,8 @@ const PRE_PREPARE: u32 = 7;
 const PGC_BACKEND: u32 = 4;
 const PGC_S_OVERRIDE: u32 = 10;
 const SYNCHRONOUS_COMMIT_OFF: i32 = 0;
-const SIG_BLOCK: i32 = 0;
-const SIG_UNBLOCK: i32 = 1;
-const SIGINT_AND_SIGTERM: u64 = 1 << (2 - 1) | 1 << (15 - 1);
+const SIGINT: i32 = 2;
+const SIGTERM: i32 = 15;
 
 /// The length, five numbers that describe the server's build, its product's name, and two pointers since version 18.
 #[repr(C, align(8))]
@@ -62,8 +68,9 @@ struct MagicBlock([i32; 6], [u8; 32], [usize; 2]);
 
 static mut MAGIC_BLOCK: MagicBlock = MagicBlock([0; 6], [0; 32], [0; 2]);
 static mut NEXT_UTILITY_HOOK: UtilityHook = standard_ProcessUtility;
-/// The signals that this library has blocked, as bits.
-static mut BLOCKED: u64 = 0;
+/// The server's own actions for SIGINT and SIGTERM while they are replaced, and which of the two have come meanwhile.
+static mut REPLACED: Option<[SignalAction; 2]> = None;
+static HAS_COME: [AtomicBool; 2] = [AtomicBool::new(false), AtomicBool::new(false)];
 
 #[unsafe(no_mangle)]
 unsafe extern "C" fn Pg_magic_func() -> *const MagicBlock {
@@ -90,21 +97,28 @@ unsafe extern "C" fn on_transaction_event(event: u32, _: Pointer) {
             SetConfigOption(c"synchronous_commit".as_ptr(), c"on".as_ptr(), PGC_BACKEND, PGC_S_OVERRIDE);
         }
         if event == PRE_PREPARE || GetTopTransactionIdIfAny() != 0 {
-            block_signals();
+            defer_signals();
             // A signal that came earlier would end the wait. Here it still aborts the transaction.
             ProcessInterrupts();
         } else if !LogRepWorkerWalRcvConn.is_null() && XactLastRecEnd != 0 {
             // A subscription finishes a prepared transaction without any hook, so that wait may have been cut short.
-            block_signals();
+            defer_signals();
             let is_terminated = ProcDiePending;
             (ProcDiePending, QueryCancelPending) = (0, 0);
             XLogFlush(XactLastRecEnd);
             SyncRepWaitForLSN(XactLastRecEnd, true);
             ProcDiePending |= is_terminated;
         }
-    } else if matches!(event, COMMIT | PREPARE | ABORT) && BLOCKED != 0 {
-        change_signal_mask(SIG_UNBLOCK, BLOCKED);
-        BLOCKED = 0;
+    } else if matches!(event, COMMIT | PREPARE | ABORT)
+        && let Some(actions) = (&raw mut REPLACED).replace(None)
+    {
+        for ((number, action), has_come) in [SIGINT, SIGTERM].into_iter().zip(&actions).zip(&HAS_COME) {
+            sigaction(number, action, null_mut());
+            if has_come.load(SeqCst) {
+                has_come.store(false, SeqCst);
+                raise(number);
+            }
+        }
         // A late cancel must not turn a success into an error. But it must stop a procedure that goes on.
         if event != ABORT && ActivePortal.is_null() {
             (&raw mut QueryCancelPending).write_volatile(0);
@@ -112,7 +126,7 @@ unsafe extern "C" fn on_transaction_event(event: u32, _: Pointer) {
     }
 }
 
-/// These two statements wait before any transaction event. The end of their own transaction unblocks the signals.
+/// These two statements wait before any transaction event. The end of their own transaction lets the signals through.
 unsafe extern "C" fn on_utility_statement(
     statement: Pointer,
     text: Pointer,
@@ -120,36 +134,29 @@ unsafe extern "C" fn on_utility_statement(
     context: u32,
     parameters: Pointer,
     environment: Pointer,
-    destination: Pointer,
+    receiver: Pointer,
     completion: Pointer,
 ) {
     let tag = CStr::from_ptr(GetCommandTagName(CreateCommandTag(statement)));
     if tag == c"COMMIT PREPARED" || tag == c"ROLLBACK PREPARED" {
-        block_signals();
+        defer_signals();
         ProcessInterrupts();
     }
-    NEXT_UTILITY_HOOK(
-        statement,
-        text,
-        is_read_only,
-        context,
-        parameters,
-        environment,
-        destination,
-        completion,
-    );
+    NEXT_UTILITY_HOOK(statement, text, is_read_only, context, parameters, environment, receiver, completion);
 }
 
-unsafe fn block_signals() {
-    BLOCKED |= SIGINT_AND_SIGTERM & !change_signal_mask(SIG_BLOCK, SIGINT_AND_SIGTERM);
-}
-
-/// Returns the signals that were blocked before.
-unsafe fn change_signal_mask(how: i32, signals: u64) -> u64 {
-    let (mut set, mut before) = ([0; 16], [0; 16]);
-    set[0] = signals;
-    sigprocmask(how, &raw const set, &raw mut before);
-    before[0]
+unsafe fn defer_signals() {
+    unsafe extern "C" fn note(number: i32) {
+        HAS_COME[usize::from(number == SIGTERM)].store(true, SeqCst);
+    }
+    if (&raw const REPLACED).read().is_none() {
+        REPLACED = Some([SIGINT, SIGTERM].map(|number| {
+            let mut before = [0; 32];
+            sigaction(number, null(), &raw mut before);
+            signal(number, note);
+            before
+        }));
+    }
 }
 
 #[cfg(shared_library)]
