@@ -272,6 +272,10 @@ pub struct DurabilitySettings {
     /// Whether a commit must also reach a standby outside the leader's zone.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub across_zones: bool,
+    /// Whether the spec has more members that can lead than the only one that the settings list. Spares get
+    /// their pods only once the cluster has data.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_spares: bool,
     /// In mode `async`: how many bytes of WAL a standby may lag behind and still become the leader.
     pub max_lag_bytes: u64,
 }
@@ -284,6 +288,7 @@ impl Default for DurabilitySettings {
             // The operator always writes this field, so the default concerns only stored settings.
             when_short: WhenShort::Continue,
             across_zones: false,
+            awaits_spares: false,
             max_lag_bytes: Size::from_mebibytes(16).as_bytes(),
         }
     }

@@ -61,6 +61,7 @@ impl RequestedSwitchover {
 /// The cluster's settings. The operator writes them, and each member stores them on its volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[allow(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 pub struct Settings {
     pub mode: DurabilityMode,
     /// How many standbys must flush a commit, at least 1.
@@ -87,6 +88,9 @@ pub struct Settings {
     /// Breaks ties between equally good candidates for promotion. Higher wins, and the default is 0.
     pub priorities: BTreeMap<MemberName, i32>,
     pub electable: BTreeSet<MemberName>,
+    /// The user wants more members that can lead than the only one in `electable`, but they cannot start yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub awaits_spares: bool,
     /// Members that are about to be removed or restarted. They are not added to an electorate. If the leader
     /// is among them, it starts a switchover.
     pub leaving: BTreeSet<MemberName>,
@@ -119,6 +123,7 @@ impl Settings {
             lease: Duration::from_secs(15),
             priorities: BTreeMap::new(),
             electable: electable.into_iter().collect(),
+            awaits_spares: false,
             leaving: BTreeSet::new(),
             paused: false,
             forced: None,

@@ -87,6 +87,7 @@ fn protocol_settings(wanted: &MemberSettings) -> Settings {
         },
         acks: wanted.durability.acks,
         across_zones: wanted.durability.across_zones,
+        awaits_spares: wanted.durability.awaits_spares,
         zones: members().filter_map(|(name, plan)| Some((name, plan.zone.clone()?))).collect(),
         when_short: match wanted.durability.when_short {
             WhenShort::Continue => ha::WhenShort::Continue,

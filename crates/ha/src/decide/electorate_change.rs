@@ -185,7 +185,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         return Electorate::new(me, BTreeSet::new(), 0);
     }
     let now = ctx.now;
-    let mut members = BTreeSet::new();
+    let (mut members, mut present) = (BTreeSet::new(), BTreeSet::new());
     let mut wake = Vec::new();
     for member in &newest.members {
         let said = ctx.fresh_peers().find(|said| said.member.name == member.name);
@@ -196,9 +196,12 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         // If this agent has never seen the standby, its absence starts when the agent first saw the epoch.
         let healthy_at = healthy_at.or(ctx.memory.epoch_seen.map(|(_, at)| at)).unwrap_or(now);
         let gone_at = healthy_at.after(settings.shrink_after);
-        if !(replaced || going || now >= gone_at) {
+        if !replaced && now < gone_at {
             wake.push(gone_at);
-            members.insert(member.clone());
+            present.insert(member.clone());
+            if !going {
+                members.insert(member.clone());
+            }
         }
     }
     let required = lone_commits::required_acks(ctx);
@@ -239,7 +242,7 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         // Under `whenShort: block`, commits must wait for `acks` standbys, so keep the missing members. Those of
         // older electorates return, because only a member that is needed may be repaired before the epoch is committed.
         members.extend(newest.members.iter().cloned().chain(electable_voters(ctx)));
-        return Electorate::new(me, members, settings.acks);
+        return Electorate::new(me, members, wanted_acks(ctx, primary, &present, newest.acks));
     }
     let acks = wanted_acks(ctx, primary, &members, newest.acks);
     Electorate::new(me, members, acks)

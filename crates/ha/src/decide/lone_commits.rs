@@ -12,11 +12,15 @@ use crate::view::{Gate, Names, Primary};
 
 use super::context::{DecisionContext, names_for};
 
+fn planned_standbys(ctx: &DecisionContext<'_>) -> usize {
+    ctx.electable_peers().count().max(ctx.view.settings.awaits_spares.into())
+}
+
 /// For how many standbys the settings make commits wait, even if none is available.
 pub(super) fn acks_in_settings(ctx: &DecisionContext<'_>) -> usize {
     let settings = &ctx.view.settings;
     if settings.when_short == WhenShort::Block && settings.mode == DurabilityMode::Quorum {
-        (settings.acks as usize).min(ctx.electable_peers().count())
+        (settings.acks as usize).min(planned_standbys(ctx))
     } else {
         0
     }
@@ -31,9 +35,8 @@ pub(super) fn required_acks(ctx: &DecisionContext<'_>) -> usize {
 /// leader's empty electorate leaves the record, which takes a standby that acknowledges.
 pub(super) fn is_permitted(ctx: &DecisionContext<'_>, next: &Record) -> bool {
     let is_alone = next.electorates.iter().any(|it| it.members.is_empty() && next.names(&it.leader));
-    let has_reason = next.may_commit_alone
-        || ctx.electable_peers().next().is_none()
-        || !ctx.holds(Rule::NewClusterAwaitsStandby);
+    let has_reason =
+        next.may_commit_alone || planned_standbys(ctx) == 0 || !ctx.holds(Rule::NewClusterAwaitsStandby);
     is_alone && has_reason && !next.has_lease()
 }
 

@@ -279,8 +279,8 @@ fn order_rewind(ctx: &mut DecisionContext<'_>) {
 /// discarded: when the clone is complete, or earlier if the volume has no room for both. The driver never
 /// discards a usable copy early while this member is a standby in an electorate (S6).
 ///
-/// If no other standby streams, the member goes ahead after a timeout, provided that the leader has committed
-/// its epoch or that the newest electorate names this member. This loses no acknowledged transaction, because
+/// If no other standby streams, the member goes ahead after a timeout, if
+/// [`may_clone_from_leader_alone`]. This loses no acknowledged transaction, because
 /// the leader's log holds them all.
 ///
 /// Suppose that an election begins during the clone. That is safe, because this member reports no log
@@ -292,7 +292,7 @@ pub(super) fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     let leader = ctx.record().leader.as_ref().map(LeaderId::member);
     let third = leader.is_some() && ctx.active_peers().any(|said| said.streams_from == leader);
     let due = ctx.epoch_seen_at().after(ctx.view.settings.shrink_after * 3);
-    let alone = (ctx.record().fence_xid.is_some() || is_needed(ctx)) && ctx.now >= due;
+    let alone = may_clone_from_leader_alone(ctx) && ctx.now >= due;
     let fresh = ctx.snapshot.confirmed_at.is_some_and(|at| ctx.now.since(at) <= Duration::from_secs(30));
     if !(third || alone) || !fresh {
         if ctx.now < due {
@@ -306,6 +306,14 @@ pub(super) fn clone_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
         ctx.wait_for(Awaited::LeaderToCopy);
     }
     source.filter(|_| may_clone(ctx))
+}
+
+/// Whether this copy may be replaced while no other standby streams. Before the epoch is committed, a copy on which
+/// an election depends must stay, unless the leader needs this member. Any other may be the leader's only way to a
+/// standby, because under `whenShort: block` it does not commit its epoch without one.
+pub(super) fn may_clone_from_leader_alone(ctx: &DecisionContext<'_>) -> bool {
+    let record = ctx.record();
+    record.fence_xid.is_some() || is_needed(ctx) || record.voters().all(|voter| voter != ctx.me())
 }
 
 fn order_reclone(ctx: &mut DecisionContext<'_>, from: Upstream, diverged: bool) {

@@ -101,7 +101,14 @@ pub(super) fn awaits_voters(
         }
         ctx.wake_at(since.after(patience));
     }
-    ctx.because(Reason::AwaitsVoters { voters: voters.into_iter().collect(), is_limited });
+    // Users are told to force a member that awaits voters, so only the one with the longest log says that.
+    let rivals =
+        ctx.fresh_peers().filter(|said| ctx.may_lead(&said.member.name) && !said.volume.is_disabled());
+    let longest = rivals.filter_map(|said| Some((votes.get(&said.member)?.position, &said.member))).max();
+    ctx.because(match longest.filter(|(position, _)| *position > end) {
+        Some((position, member)) => Reason::AnotherIsBetter { member: member.clone(), position },
+        None => Reason::AwaitsVoters { voters: voters.into_iter().collect(), is_limited },
+    });
     true
 }
 

@@ -38,6 +38,7 @@ pub fn member_settings(
             host: names::member_host(&cluster.name, &cluster.namespace, pod),
         }
     };
+    let electable = instructions.members.iter().filter(|pod| member_plan(pod).electable).count();
     MemberSettings {
         format: FORMAT,
         generation: cluster.generation,
@@ -72,6 +73,7 @@ pub fn member_settings(
             acks: u32::try_from(spec.durability.acks).unwrap_or(1),
             when_short: spec.durability.when_short(),
             across_zones: spec.durability.across_zones,
+            awaits_spares: electable == 1 && spec.instances > 0 && spec.electable_members() > 1,
             max_lag_bytes: spec.durability.max_lag.as_bytes(),
         },
         failover: FailoverSettings {

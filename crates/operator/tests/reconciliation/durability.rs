@@ -1,6 +1,7 @@
 //! Tests what the status says while a cluster has too few copies to commit or to elect.
 
 use api::{Phase, PostgresCluster, WhenShort};
+use operator::build::{config_map, plan::actions::MemberInstructions};
 use operator::dereference::objects::ObservedObjects;
 use serde_json::{Value, json};
 
@@ -90,5 +91,15 @@ fn continue_draws_a_warning_where_a_member_could_be_lost_without_it() {
         let message =
             assert_condition(&status_of(&with_spec(spec), &healthy()), "SpecValid", "True", "Accepted");
         assert_eq!(message.contains("whenShort"), warns, "{spec}: {message}");
+    }
+}
+
+#[test]
+fn a_single_member_learns_that_spares_will_follow() {
+    let only_first =
+        MemberInstructions { members: ["pg-0".to_owned()].into(), ..MemberInstructions::default() };
+    for (pools, awaits) in [("[]", false), ("[{name: a, role: spare, instances: 2}]", true)] {
+        let cluster = accepted(&format!("  instances: 1\n  pools: {pools}"));
+        assert_eq!(config_map::member_settings(&cluster, &only_first, &[]).durability.awaits_spares, awaits);
     }
 }

@@ -29,6 +29,8 @@ fn s11_the_only_member_notes_that_it_may_commit_alone_and_its_first_standby_ends
     let mut single = lone_leader(false, Gate::Open);
     single.settings.electable = [id(0).name].into();
     assert!(swap(&first_decision(&single)).expect("a note").record.may_commit_alone);
+    single.settings.awaits_spares = true;
+    assert!(swap(&first_decision(&single)).is_none(), "it is not the only member that the user wants");
 
     let electorates = vec![electorate(0, &[], 0), electorate(0, &[1], 1)];
     let record = Record { electorates, may_commit_alone: true, ..record() };
@@ -99,6 +101,15 @@ fn under_block_an_unproven_election_waits_for_a_silent_stalled_or_passive_voter(
             "{leader:?}"
         );
     }
+}
+
+#[test]
+fn only_the_candidate_with_the_longest_log_says_that_it_awaits_voters() {
+    let record = Record { electorates: vec![electorate(0, &[1, 2], 2)], ..record() };
+    let mut view = candidate(record, at(1, 50), Some((Epoch(2), at(1, 60))));
+    view.volume.was_proven = false;
+    let because = decide_late(&view).because;
+    assert_eq!(because.last(), Some(&Reason::AnotherIsBetter { member: id(2), position: at(1, 60) }));
 }
 
 #[test]

@@ -96,3 +96,11 @@ fn a_restarted_agent_keeps_the_number_until_it_has_heard_its_standbys() {
     (1..3).for_each(|n| hear(&mut view, sent_by(n)));
     assert_eq!(new_acks(&first_decision(&view)), Some(1));
 }
+
+#[test]
+fn standbys_that_leave_but_must_stay_keep_the_raised_number() {
+    let mut view = leader("aab", 2, &[1, 2]);
+    view.settings.leaving = [id(1).name, id(2).name].into();
+    (1..3).for_each(|n| hear(&mut view, sent_by(n)));
+    assert_eq!(new_acks(&first_decision(&view)), None);
+}

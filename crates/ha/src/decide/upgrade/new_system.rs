@@ -9,7 +9,6 @@ use crate::action::{ServerAction, StopMode};
 use crate::decide::context::DecisionContext;
 use crate::decide::repair;
 use crate::decide::standby::RESTART_INTERVAL;
-use crate::decide::upstream::is_needed;
 use crate::decision::Reason;
 use crate::promise::Bootstrap;
 use crate::record::Record;
@@ -110,7 +109,7 @@ fn replace_unconverted(ctx: &mut DecisionContext<'_>) {
     match ctx.view.upgrade.converted_to() {
         Some(system) if is_abandoned(ctx, system) => discard(ctx),
         None if ctx.record().is_standby_site() => crate::decide::site::restore_copy(ctx),
-        None if ctx.record().fence_xid.is_some() || is_needed(ctx) => repair::replace_former_system(ctx),
+        None if repair::may_clone_from_leader_alone(ctx) => repair::replace_former_system(ctx),
         _ => {}
     }
 }
