@@ -147,7 +147,7 @@ capabilities! {
     ProxyLimits: 3, Reported, "allow pinned connections beyond a pool, and let clients leave a terminating proxy",
         ["proxy.maxPinned", "proxy.gracePeriod"];
     AcrossZones: 3, Reported, "wait for a standby in another zone", ["durability.acrossZones"];
-    LogicalReplication: 3, Replaced, "keep logical slots and subscriptions through a failover", ["logicalReplication"];
+    LogicalReplication: 3, Replaced, "keep logical slots through a failover", ["logicalReplication"];
     ReplicationRoles: 3, Awaited, "apply `replication` of a PostgresRole", [];
     MajorUpgrade: 3, Reported, "upgrade to another major version", ["update.major"];
     Import: 3, Unaffected, "import from a running server", ["bootstrap.import"];
@@ -176,7 +176,7 @@ capabilities! {
     MinTlsVersion: 5, Reported, "require TLS 1.3", ["postgres.minTlsVersion: 1.3"];
     OldTimeZones: 5, Awaited, "accept the old names of time zones, such as `US/Eastern`, if the image lacks them", [];
     RepositoryAsOf: 5, Unaffected, "restore from earlier versions of a bucket", ["bootstrap.restore.repositoryAsOf"];
-    SafeDefaults: 6, Awaited, "keep a cancelled commit waiting for standbys, and wait for a standby on another node", [];
+    SafeDefaults: 6, Awaited, "keep a cancelled commit waiting for standbys, wait for a standby on another node, and protect all subscriptions", [];
 }
 
 /// Whether `spec` sets a field of [`CapabilityRow::fields`].

@@ -188,7 +188,7 @@ pub struct PostgresClusterSpec {
     #[serde(default)]
     pub postgres: Postgres,
 
-    /// Lets consumers read changes through logical slots, and keeps slots and subscriptions through a failover.
+    /// Lets consumers read changes through logical slots, and keeps those slots through a failover.
     /// Needs the mode `quorum`.
     #[serde(default, skip_serializing_if = "LogicalReplication::is_disabled")]
     pub logical_replication: LogicalReplication,

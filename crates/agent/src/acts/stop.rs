@@ -186,8 +186,7 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
         tracing::info!(error = telemetry::report(&error), "archiving could not be paused before the stop");
     }
     let began = clock::now();
-    while facts.gate == Gate::Open
-        && clock::now().since(began) < RECONNECT_TIMEOUT
+    while clock::now().since(began) < RECONNECT_TIMEOUT
         && is_commit_waiting(&session).await?
         && !can_acknowledge(&facts.names, walsenders(&session).await?.iter().filter(|it| it.is_streaming()))
     {

@@ -281,7 +281,12 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             let spec = &inputs.observed.cluster.spec;
             let upgrade = inputs.choices.as_ref().and_then(|choices| spec.upgrade_from(choices.version));
             let warnings: Vec<String> = [
-                continue_warning(spec),
+                continue_warning(&inputs.observed.cluster).filter(|_| {
+                    inputs
+                        .choices
+                        .as_ref()
+                        .is_none_or(|it| it.oldest_agent().supports(api::Capability::SafeDefaults))
+                }),
                 memory::find_warning(spec, nodes),
                 clear_text_warning(spec),
                 probe_warning(inputs.observed),
@@ -310,13 +315,22 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
 }
 
 /// Warns if a cluster accepts commits on one volume although it has a standby to spare.
-fn continue_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
-    let durability = &spec.durability;
+fn continue_warning(cluster: &api::PostgresCluster) -> Option<String> {
+    let (spec, durability) = (&cluster.spec, &cluster.spec.durability);
+    let name = cluster.metadata.name.as_deref().unwrap_or_default();
+    let namespace = cluster.metadata.namespace.as_deref().unwrap_or_default();
     (durability.when_short() == WhenShort::Continue
         && durability.mode == api::DurabilityMode::Quorum
         && spec.instances > 0
         && durability.tolerates_a_loss(spec.electable_members()))
-    .then(|| "durability.whenShort is continue, so commits can be lost when several members fail: remove it, since writes also survive the loss of one member without it".to_owned())
+    .then(|| {
+        format!(
+            "durability.whenShort is continue, so commits can be lost when several members fail, although writes \
+             survive the loss of one member without it: once a standby streams, remove it from your manifest, and \
+             run `kubectl patch postgrescluster {name} -n {namespace} --type=merge -p \
+             '{{\"spec\":{{\"durability\":{{\"whenShort\":null}}}}}}'`"
+        )
+    })
 }
 
 /// Warns about a slow liveness probe in a cluster that is asynchronous already.

@@ -74,7 +74,9 @@ impl StandIns {
 }
 
 async fn form(world: &OperatorWorld, name: String, instances: u32) -> Result<()> {
-    world.create(&name, json!({"storage": {"size": "1Gi"}, "instances": instances})).await;
+    let spec =
+        json!({"storage": {"size": "1Gi"}, "instances": instances, "durability": {"whenShort": "block"}});
+    world.create(&name, spec).await;
     let start = Instant::now();
     loop {
         // A step may end early, for example on a write conflict. That is harmless, because the next step
