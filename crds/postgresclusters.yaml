@@ -1215,7 +1215,7 @@ spec:
                 type: integer
               logicalReplication:
                 description: |-
-                  Lets consumers read changes through logical slots, and keeps slots and subscriptions through a failover.
+                  Lets consumers read changes through logical slots, and keeps those slots through a failover.
                   Needs the mode `quorum`.
                 properties:
                   enabled:
