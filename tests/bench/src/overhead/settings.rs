@@ -7,8 +7,9 @@ use postgres::{Layout, Session};
 
 use super::QUERY_TIMEOUT;
 
-/// Settings that may differ between the compared primaries: paths, addresses and the replication source.
-const MAY_DIFFER: [&str; 9] = [
+/// Settings that may differ between the compared primaries: paths, addresses, the replication source, and the
+/// commit guard, whose cost is part of the overhead.
+const MAY_DIFFER: [&str; 10] = [
     "data_directory",
     "config_file",
     "hba_file",
@@ -18,6 +19,7 @@ const MAY_DIFFER: [&str; 9] = [
     "unix_socket_directories",
     "primary_conninfo",
     "primary_slot_name",
+    "shared_preload_libraries",
 ];
 
 pub(super) async fn read(layout: &Layout) -> Result<BTreeMap<String, String>> {
