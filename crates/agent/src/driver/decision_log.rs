@@ -124,7 +124,7 @@ mod tests {
         let wait = std::time::Instant::now();
         let text = loop {
             let text = std::fs::read_to_string(&file).unwrap();
-            if text.lines().count() == 7 {
+            if text.matches('\n').count() == 7 {
                 break text;
             }
             assert!(wait.elapsed() < Duration::from_secs(10), "{text}");
