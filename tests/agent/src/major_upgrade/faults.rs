@@ -85,10 +85,6 @@ pub(super) fn trials() -> Vec<Trial> {
     }
     for point in [COMMIT, SWITCH, START, ANALYSE] {
         trials.push(on_cluster(&format!("lose-leader::at-{}", point.name), 3, async move |upgrading| {
-            if point != ANALYSE {
-                // The standbys restart without their leader, so under `block` the election would wait for it.
-                upgrading.cluster.change_settings(&json!({"durability": {"whenShort": "continue"}}));
-            }
             succeed_despite(upgrading, Fault::Node, &[point], &[]).await
         }));
     }
