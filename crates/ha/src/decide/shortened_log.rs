@@ -42,7 +42,9 @@ pub(super) fn observe_proof(ctx: &mut DecisionContext<'_>) {
     ctx.memory.is_proven |= ctx.names_this_life() || ctx.view.volume.was_proven;
     let Postgres::Standby(standby) = &ctx.view.postgres else { return };
     // A winner whose server has restarted at a damaged record no longer has the WAL with which it was elected.
-    if ctx.names_this_life() && standby.end.is_some_and(|end| Some(end.lsn) < ctx.record().fork_lsn) {
+    // Its seal stays proven if it reports the true end, which lies behind the damage.
+    let reported = standby.end.max(ctx.view.promise.damaged_wal_end);
+    if ctx.names_this_life() && reported.is_some_and(|end| Some(end.lsn) < ctx.record().fork_lsn) {
         ctx.memory.is_proven = false;
     }
     if ctx.memory.is_proven || !standby.streaming {
