@@ -56,6 +56,7 @@ const MAY_DIFFER: &[(&str, &[&str])] = &[
             "shared_memory_size_in_huge_pages",
         ],
     ),
+    ("a cancel must not end a commit's wait for standbys", &["shared_preload_libraries"]),
     ("a rewind needs hint bits in the WAL", &["wal_log_hints"]),
     ("a failover loses logical slots", &["output_plugin_libraries"]),
     ("standbys receive less WAL", &["wal_compression"]),
