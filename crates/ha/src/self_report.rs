@@ -5,7 +5,7 @@ use crate::announcement::{Announcement, Condition, Echo, SealReport, ServerDetai
 use crate::decide::with_failover;
 use crate::decision::Decision;
 use crate::promise::{Bootstrap, Promise};
-use crate::types::{Epoch, Instant};
+use crate::types::{Epoch, Instant, Lsn, Timeline};
 use crate::view::{Gate, Postgres, Role, View};
 
 /// The report of this member's seal. `None` unless the member is sealed and the end of its WAL is known (I2).
@@ -43,6 +43,30 @@ fn announced_system(promise: &Promise) -> Option<u64> {
     promise.last_record.as_ref()?.upgraded.as_ref().and(promise.system_identifier)
 }
 
+/// The server's condition, its timeline, and how far it has flushed its WAL.
+fn condition_and_position(view: &View) -> (Condition, Option<Timeline>, Option<Lsn>) {
+    match &view.postgres {
+        Postgres::Unknown { .. } => (Condition::Unknown, None, None),
+        Postgres::Absent => (Condition::Empty, None, None),
+        Postgres::Busy { .. } => (Condition::Cloning, None, None),
+        Postgres::Stopped(stopped) => (Condition::Stopped, Some(stopped.timeline), None),
+        Postgres::Starting => (Condition::Starting, None, None),
+        Postgres::Standby(standby) => {
+            let condition =
+                if view.counts_as_serving(standby) { Condition::Standby } else { Condition::Starting };
+            let received = match view.promise.damaged_wal_end {
+                Some(_) => standby.end.map(|end| end.lsn),
+                None => standby.received,
+            };
+            (condition, Some(standby.timeline), received.max(standby.replayed))
+        }
+        Postgres::Primary(primary) => {
+            let condition = if primary.gate == Gate::Open { Condition::Leading } else { Condition::Promoted };
+            (condition, Some(primary.timeline), Some(primary.flushed))
+        }
+    }
+}
+
 impl Announcement {
     /// Builds the announcement to send after `decision`. `address` is this pod's address.
     pub fn compose(view: &View, decision: &Decision, address: &str, sent_at: Instant) -> Self {
@@ -55,27 +79,7 @@ impl Announcement {
             Postgres::Primary(primary) => Some(&**primary),
             _ => None,
         };
-        let (condition, timeline, flushed) = match &view.postgres {
-            Postgres::Unknown { .. } => (Condition::Unknown, None, None),
-            Postgres::Absent => (Condition::Empty, None, None),
-            Postgres::Busy { .. } => (Condition::Cloning, None, None),
-            Postgres::Stopped(stopped) => (Condition::Stopped, Some(stopped.timeline), None),
-            Postgres::Starting => (Condition::Starting, None, None),
-            Postgres::Standby(standby) => {
-                let condition =
-                    if view.counts_as_serving(standby) { Condition::Standby } else { Condition::Starting };
-                let received = match view.promise.damaged_wal_end {
-                    Some(_) => standby.end.map(|end| end.lsn),
-                    None => standby.received,
-                };
-                (condition, Some(standby.timeline), received.max(standby.replayed))
-            }
-            Postgres::Primary(primary) => {
-                let condition =
-                    if primary.gate == Gate::Open { Condition::Leading } else { Condition::Promoted };
-                (condition, Some(primary.timeline), Some(primary.flushed))
-            }
-        };
+        let (condition, timeline, flushed) = condition_and_position(view);
         let streams_from = match &view.postgres {
             Postgres::Standby(standby) if standby.streaming => {
                 standby.upstream.as_ref().map(|upstream| upstream.member.clone())

@@ -331,10 +331,10 @@ impl Observer {
             let is_repeated = request.is_repeated || request.statements > 0;
             let Request { reads_outside_block, view_may_commit, awaits_end_of_run, .. } = *request;
             *request = Request {
-                is_repeated,
                 reads_outside_block,
                 view_may_commit,
                 awaits_end_of_run,
+                is_repeated,
                 ..Request::default()
             };
         }

@@ -244,7 +244,7 @@ fn ends_of_wait(text: &str, omits_tickets: bool, mishap: Mishap) -> BTreeSet<(St
     let end = |seed| {
         let faults = vec![Fault { connection: 0, trigger: Trigger::ToServer(0), mishap }];
         let case = Case { workload: &workload, faults, seed, rules: Rules::default() };
-        let outcome = case.run().unwrap_or_else(|_| panic!("{}", case.transcript()));
+        let outcome = case.run().map_err(|_| case.transcript()).unwrap();
         assert!(outcome.answers.iter().all(|answer| answer.tag != b'N'), "{}", case.transcript());
         (outcome.errors.join(" "), !outcome.ledger.is_empty())
     };

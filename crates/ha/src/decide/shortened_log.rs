@@ -89,7 +89,7 @@ pub(super) fn awaits_voters(
     let since = *ctx.memory.could_win_since.get_or_insert(ctx.now);
     let is_limited =
         ctx.view.settings.when_short == WhenShort::Continue || !ctx.holds(Rule::AwaitVotersWithoutLimit);
-    let (voters, patience): (BTreeSet<_>, Vec<_>) = record
+    let (awaited, patience): (BTreeSet<_>, Vec<_>) = record
         .voters()
         .filter(|voter| votes.get(voter).is_none_or(|vote| vote.position > end))
         .filter_map(|voter| Some((voter.name.clone(), patience_for(ctx, voter, is_limited)?)))
@@ -109,7 +109,7 @@ pub(super) fn awaits_voters(
     let longest = rivals.filter_map(|said| Some((votes.get(&said.member)?.position, &said.member))).max();
     ctx.because(match longest.filter(|(position, _)| *position > end) {
         Some((position, member)) => Reason::AnotherIsBetter { member: member.clone(), position },
-        None => Reason::AwaitsVoters { voters: voters.into_iter().collect(), is_limited },
+        None => Reason::AwaitsVoters { voters: awaited.into_iter().collect(), is_limited },
     });
     true
 }

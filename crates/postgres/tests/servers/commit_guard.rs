@@ -7,7 +7,7 @@ use postgres::replication::standby_names::prove_commits_wait;
 use postgres::settings::WalLevel;
 use postgres::settings::parameters::pending_restart;
 use tokio::task::JoinHandle;
-use tokio_postgres::error::SqlState;
+use tokio_postgres::error::{DbError, SqlState};
 
 use crate::common::{
     INSERT, PgMember, ShutdownMode, TIMEOUT, TestQueries, any_of, each_major, user_parameters, wait_until,
@@ -82,7 +82,7 @@ each_major!(a_terminated_session_ends_only_after_its_commit, async |lab| {
     one.set_names(Names::Alone).await;
     for commit in commits {
         let error = commit.await.unwrap().err();
-        assert_ne!(error.as_ref().and_then(|it| it.as_db_error()).map(|it| it.severity()), Some("ERROR"));
+        assert_ne!(error.as_ref().and_then(|it| it.as_db_error()).map(DbError::severity), Some("ERROR"));
     }
     for client in clients {
         crate::common::wait_gone(client, TIMEOUT).await;

@@ -129,7 +129,7 @@ impl<'a> Seat<'a> {
         self.session.step(input, situation.now, database, &mut output);
         let resolves_commits = situation.resolves_commits && database.was_scanned();
         let knows_views = situation.knows_views && database.was_scanned();
-        let situation = Situation { resolves_commits, knows_views, ..situation };
+        let situation = Situation { knows_views, resolves_commits, ..situation };
         let given_before = self.answers_given;
         let detaches = output.actions.contains(&Action::Detach);
         let reports = |occurrence| output.actions.contains(&Action::Report(occurrence));

@@ -121,10 +121,8 @@ fn feature_edits(expected: &Expected) -> Vec<Value> {
         edits.push(json!({"proxy": proxy}));
     }
     let may_omit = !expected.sites.iter().any(ExpectedSite::must_state_when_short);
-    let is_possible = |value: &Option<&str>| {
-        *value != spec["durability"]["whenShort"].as_str() && (may_omit || value.is_some())
-    };
-    let values = WHEN_SHORT.into_iter().filter(is_possible);
+    let present = spec["durability"]["whenShort"].as_str();
+    let values = WHEN_SHORT.into_iter().filter(|value| *value != present && (may_omit || value.is_some()));
     edits.extend(values.map(|value| json!({"durability": {"whenShort": value}})));
     // Slots do not move to another site.
     if !expected.has_partner() {

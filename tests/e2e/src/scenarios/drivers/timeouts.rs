@@ -120,7 +120,7 @@ async fn wait_for_writes(pod: &DriverPod) -> Result<LastAttempts> {
         };
         Ok(match writers().find(|writer| !is_writing(writer)) {
             None => Ok(numbers),
-            Some(writer) => Err(format!("{writer}: {:?}", last.get(&writer))),
+            Some(name) => Err(format!("{name}: {:?}", last.get(&name))),
         })
     })
     .await
