@@ -22,6 +22,8 @@ enum Fault {
     Next,
     /// Both containers, until another member serves.
     Node,
+    /// The same when the election needs the seals of restarted standbys, so that a user must force it.
+    AwaitedNode,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -83,9 +85,11 @@ pub(super) fn trials() -> Vec<Trial> {
             succeed_despite(upgrading, fault, &and(COMMIT), &and(LINKED)).await
         }));
     }
-    for point in [COMMIT, SWITCH, START, ANALYSE] {
+    for (point, fault) in
+        [(COMMIT, Fault::Node), (SWITCH, Fault::Node), (START, Fault::AwaitedNode), (ANALYSE, Fault::Node)]
+    {
         trials.push(on_cluster(&format!("lose-leader::at-{}", point.name), 3, async move |upgrading| {
-            succeed_despite(upgrading, Fault::Node, &[point], &[]).await
+            succeed_despite(upgrading, fault, &[point], &[]).await
         }));
     }
     trials.push(on_cluster("kill-next", 2, async |upgrading| {
@@ -120,13 +124,24 @@ impl Fault {
                 member.start();
             }
             Self::Next => upgrading.kill_next(member),
-            Self::Node => {
+            Self::Node | Self::AwaitedNode => {
                 member.kill();
                 upgrading.kill_next(member);
             }
         }
         drop(held);
-        if self == Self::Node { upgrading.wait_for_writes().await } else { Ok(()) }
+        if self == Self::AwaitedNode {
+            let waits = |it: &&LocalMember| it.log(true).contains("awaitsVoters");
+            let waiting = || upgrading.cluster.members.iter().find(waits);
+            let waiting = upgrading.wait_for("a standby awaits the leader", waiting).await?;
+            let promote = json!({"member": waiting.name, "epoch": upgrading.record().epoch});
+            upgrading.cluster.change_settings(&json!({"promote": promote}));
+        }
+        if matches!(self, Self::Node | Self::AwaitedNode) {
+            upgrading.wait_for_writes().await
+        } else {
+            Ok(())
+        }
     }
 }
 
