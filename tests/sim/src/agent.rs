@@ -272,7 +272,7 @@ impl World {
             self.report_violation(format!("R1: pg-{m} does {:?} and does not say why", decision.actions));
         }
         self.note_limits_of_decision(m, &view, &decision);
-        self.note_choice_to_commit_alone(m, &view);
+        self.note_choice_to_commit_alone(m, &view, &decision);
         self.note_read_epoch(life, &view);
         for action in decision.actions.clone() {
             self.judge_ordered(m, life, &view, &action);

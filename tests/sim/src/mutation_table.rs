@@ -11,10 +11,10 @@
 
 use std::fmt::Write;
 
-use ha::Rules;
+use ha::{Rules, WhenShort};
 
 use crate::mutation::{Cost, Mutation, Serves, WorldRules};
-use crate::run::{SeedKind, SeedOutcome, run};
+use crate::run::{SeedKind, SeedOutcome, prepared, run};
 
 const BEGIN: &str = "<!-- mutations:begin -->";
 const END: &str = "<!-- mutations:end -->";
@@ -172,7 +172,13 @@ fn progress(mutation: &'static Mutation, cost: Cost, from: u64) -> Row {
     // `focus` lists the faults that matter to this mutation. If there are any, use only even seeds, because
     // those seeds inject no other faults.
     let step = if kind.focus.is_empty() { 1 } else { 2 };
-    for seed in (0..COMPARED_SEEDS).map(|number| from.next_multiple_of(step) + number * step) {
+    let seeds = (0..).map(|number| from.next_multiple_of(step) + number * step);
+    // Under `block`, most gaps are waits for a missing standby, which no rule can shorten.
+    let shows_cost = |seed: &u64| {
+        cost != Cost::Gaps
+            || prepared(*seed, rules, world_rules, kind, false).settings.when_short == WhenShort::Continue
+    };
+    for (seed, _) in seeds.filter(shows_cost).zip(0..COMPARED_SEEDS) {
         let (kept, missing) = (run_with_all_rules(seed, kind), run(seed, rules, world_rules, kind, false));
         if let Some(violation) = missing.violation.as_ref().filter(|_| kept.violation.is_none())
             && is_loss(violation)

@@ -36,6 +36,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::diverged-copy-lags", Tier::Check, "--with asynchronous,pools --seeds 1 --from 10501"),
     ("protocol::passive-voter", Tier::Check, "--with pools,logical,volumes --seeds 1 --from 11641"),
     ("protocol::forgotten-win", Tier::Check, "--with proxies,pools,zones,volumes --seeds 1 --from 17592"),
+    ("protocol::grows-during-win", Tier::Check, "--with pools --seeds 1 --from 12793"),
     (
         "protocol::passive-after-restore",
         Tier::Check,

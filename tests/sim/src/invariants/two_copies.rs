@@ -3,16 +3,21 @@
 //! A user can choose otherwise: by `whenShort: continue`, by asynchronous mode, by having only one member that can
 //! lead, or by forcing a promotion. The check knows that from the user's settings, not from the record's note.
 
-use ha::{DurabilityMode, Record, View, WhenShort};
+use ha::{Action, Decision, DurabilityMode, Purpose, Record, View, WhenShort};
 
 use crate::member::Member;
 use crate::world::World;
 
 impl World {
     /// Call this for each decision of `m`. A choice holds until the leader has a standby again.
-    pub(crate) fn note_choice_to_commit_alone(&mut self, m: usize, view: &View) {
+    pub(crate) fn note_choice_to_commit_alone(&mut self, m: usize, view: &View, decision: &Decision) {
         let Some(settings) = self.members.get(m).map(|member| &member.settings) else { return };
-        if !self.newest().names(&view.member) && self.newest().leader.is_some() {
+        // The settings can change while a winner's swap is under way.
+        let wins = decision
+            .actions
+            .iter()
+            .any(|it| matches!(it, Action::Swap(swap) if swap.purpose == Purpose::Win));
+        if !wins && !self.newest().names(&view.member) && self.newest().leader.is_some() {
             return;
         }
         let is_passive = |name| view.peers.get(name).is_some_and(|peer| peer.announcement.passive);
