@@ -133,7 +133,8 @@ fn copy_address(member: Ipv4Addr) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c + 1, d)
 }
 
-/// Rewrites `conninfo` to point to the bare primary instead of the primary with an agent.
+/// Rewrites `conninfo` to point to the bare primary instead of the primary with an agent. A bare server
+/// lacks the service file of a member.
 fn copy_conninfo(conninfo: &str) -> String {
-    conninfo.replace("hostaddr='127.1.1.", "hostaddr='127.1.2.")
+    conninfo.replace("hostaddr='127.1.1.", "hostaddr='127.1.2.").replace(" service='matriarch_member'", "")
 }
