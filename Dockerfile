@@ -2,7 +2,7 @@
 # contains. The compiler runs on the builder's own processor, so no emulator is needed.
 
 # The base must be Debian, with rustup, gcc and perl.
-ARG RUST_IMAGE=rust:1.95.0-bookworm
+ARG RUST_IMAGE=rust:1.100.1-bookworm
 
 FROM --platform=$BUILDPLATFORM $RUST_IMAGE AS build
 ARG TARGETARCH

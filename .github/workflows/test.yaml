@@ -8,7 +8,7 @@ permissions:
   contents: read
 env:
   # The version of the Dockerfile. A newer one may bring new lints.
-  RUSTUP_TOOLCHAIN: "1.95.0"
+  RUSTUP_TOOLCHAIN: "1.100.1"
   CARGO_INCREMENTAL: "0"
 jobs:
   test:

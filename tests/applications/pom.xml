@@ -16,12 +16,12 @@
     <dependency>
       <groupId>org.hibernate.orm</groupId>
       <artifactId>hibernate-core</artifactId>
-      <version>6.6.13.Final</version>
+      <version>7.4.17.Final</version>
     </dependency>
     <dependency>
       <groupId>org.hibernate.orm</groupId>
       <artifactId>hibernate-c3p0</artifactId>
-      <version>6.6.13.Final</version>
+      <version>7.4.17.Final</version>
       <scope>runtime</scope>
     </dependency>
   </dependencies>

@@ -14,8 +14,6 @@ use crate::{command, conda, packages};
 /// The Kubernetes version whose Go module is checked in. Others come from conda-forge or need [`resolve`].
 pub(crate) const KUBERNETES: &str = "1.36.4";
 
-/// The oldest Go that compiles the rig's modules.
-const GO: [u32; 3] = [1, 26, 3];
 /// From this version on, Go fetches the tool chain that a module needs.
 const GO_THAT_UPDATES: [u32; 3] = [1, 21, 0];
 
@@ -152,15 +150,8 @@ pub(crate) fn gcs_server(cache: &Cache) -> Result<PathBuf> {
 
 /// Returns the program `go`. If the machine has none that is new enough, one is put into the cache.
 pub(crate) fn compiler(cache: &Cache) -> Result<PathBuf> {
-    let installed = || {
-        let printed = command::output(&mut command::command("go", ["env", "GOVERSION"]));
-        printed.map(|text| version_numbers(&text)).unwrap_or_default()
-    };
-    let wanted = GO.map(|number| number.to_string()).join(".");
-    if installed() < GO && conda::is_available() {
-        return Ok(conda::ensure(cache, "go", &[&format!("go-nocgo={wanted}")])?.join("go"));
-    }
-    if installed() < GO_THAT_UPDATES {
+    let installed = command::output(&mut command::command("go", ["env", "GOVERSION"]));
+    if installed.map_or_default(|text| version_numbers(&text)) < GO_THAT_UPDATES {
         // Debian 12's own Go is too old for that.
         return Ok(packages::of_trixie(cache, "go", &["golang-1.24-go"])?.join("usr/lib/go-1.24/bin/go"));
     }
@@ -291,9 +282,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_wanted_go_is_that_of_the_module() {
-        let module = include_str!("../rig/go/cluster/go.mod");
-        assert_eq!(module.lines().find(|line| line.starts_with("go ")).map(version_numbers), Some(GO));
+    fn versions_of_go_are_compared_by_their_numbers() {
         assert!(version_numbers("go1.9\n") < GO_THAT_UPDATES);
+        assert!(version_numbers("go1.27.5\n") > GO_THAT_UPDATES);
     }
 }

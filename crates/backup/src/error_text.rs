@@ -8,7 +8,7 @@ pub(crate) fn summarise(text: &str) -> String {
     let text = text.find("ERROR: [").map_or(text, |start| &text[start..]);
     let mut lines =
         text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with("WARN: "));
-    let first = lines.next().map(without_code).unwrap_or_default();
+    let first = lines.next().map_or_default(without_code);
     // If a line contains one of these phrases, the cause of the error follows in the next line.
     let has_cause =
         |line: &str| ["unable to load", "valid repository", "error(s)"].iter().any(|it| line.contains(it));

@@ -23,7 +23,7 @@ use crate::private_files::{keep_passphrase, write_private};
 /// The timeout for queries and small files. It leaves time for pgBackRest's own timeouts and retries.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(180);
 /// The timeout for commands that process a whole database. Its only purpose is to end a command that hangs.
-pub(crate) const LONG_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+pub(crate) const LONG_TIMEOUT: Duration = Duration::from_hours(168);
 const INFO: &str = "info";
 /// Only this many lines at the end of pgBackRest's stderr are searched for the error message.
 const KEPT_LINES: usize = 200;

@@ -158,7 +158,7 @@ pub fn rebuilt(
     answers: &BTreeMap<MemberName, Kept>,
 ) -> Result<Record, NotRebuilt> {
     let newest = newest(answers);
-    let named = newest.as_ref().map(members_of).unwrap_or_default();
+    let named = newest.as_ref().map_or_default(members_of);
     let is_last = newest.as_ref().is_ok_and(|newest| is_last_term(newest, &named, answers));
     let others = former.iter().filter(|_| !is_last);
     let asked = members.iter().chain(others).chain(named.iter().map(|member| &member.name));

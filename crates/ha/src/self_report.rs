@@ -138,8 +138,7 @@ impl Announcement {
             passive: view.role.is_passive(),
             ready_slots: with_failover(view)
                 .filter(|_| matches!(view.postgres, Postgres::Standby(_)))
-                .map(|logical| logical.ready_slots.clone())
-                .unwrap_or_default(),
+                .map_or_default(|logical| logical.ready_slots.clone()),
             wants_clone_since: decision.wants_clone_since,
             allowed_clones: recorded_life.and(with_failover(view)).map(|_| decision.allowed_clones.clone()),
             system_identifier: announced_system(&view.promise),

@@ -307,7 +307,7 @@ impl Election {
         let holder = seen.and_then(|seen| {
             Some((seen.record.content.holder.clone()?, seen.record.holder_name()?.to_owned()))
         });
-        let mut candidates = content.map(|content| content.candidates.clone()).unwrap_or_default();
+        let mut candidates = content.map_or_default(|content| content.candidates.clone());
         candidates.retain(|_, candidacy| candidacy.priority > 0);
         let view = ElectionView {
             leadership,

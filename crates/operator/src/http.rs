@@ -35,7 +35,7 @@ pub async fn serve(address: SocketAddr, state: HttpState) -> std::io::Result<Inf
         .route("/metrics", get(metrics))
         .with_state(state);
     let listener = listener::bind(address)?;
-    Ok(listener::http::serve(listener, router, CONNECTION_LIMIT).await)
+    listener::http::serve(listener, router, CONNECTION_LIMIT).await
 }
 
 async fn ready(State(state): State<HttpState>) -> impl IntoResponse {

@@ -100,7 +100,7 @@ pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(
 
 /// Says what the deletion of a cluster waits for. Removes the conditions that describe its running members.
 pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str) -> Result<(), CallError> {
-    let mut status = cluster.status.as_ref().map(operators_part).unwrap_or_default();
+    let mut status = cluster.status.as_ref().map_or_default(operators_part);
     let wanted = vec![
         WantedCondition::new(types::READY, false, reasons::DELETING, why),
         WantedCondition::new(types::PROGRESSING, true, reasons::DELETING, why),
@@ -146,8 +146,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
         ready_instances: i32::try_from(ready).ok(),
         selector: Some(names::labels::pool_selector_text(&cluster.name_any(), DEFAULT_POOL)),
         electorates: record
-            .map(|record| record.electorates.iter().map(electorate_status).collect())
-            .unwrap_or_default(),
+            .map_or_default(|record| record.electorates.iter().map(electorate_status).collect()),
         last_data_loss: record
             .and_then(|record| record.data_loss.as_ref())
             .map(data_loss_status)

@@ -280,7 +280,7 @@ fn check_hba_line(index: usize, line: &str, has_secret: bool) -> Result<(), Spec
 }
 
 fn parse_rotate_ca_without(cluster: &PostgresCluster) -> BTreeSet<String> {
-    let text = cluster.annotations().get(labels::ROTATE_CA_WITHOUT).map(String::as_str).unwrap_or_default();
+    let text = cluster.annotations().get(labels::ROTATE_CA_WITHOUT).map_or_default(String::as_str);
     text.split(',').map(str::trim).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 

@@ -29,8 +29,8 @@ pub use leaf::{
 pub use rotation::{RotationState, RotationStep, next_rotation_step};
 pub use subject::CertifiedNames;
 pub use tls::{
-    TlsError, identity, is_sidecar, keys_match, peer_client_config, peer_server_config, proxy_client_config,
-    proxy_server_config,
+    TlsError, identity, is_sidecar, keys_match, peer_client_config, peer_server_config, provider,
+    proxy_client_config, proxy_server_config,
 };
 pub use validity::{Validity, ValidityError, needs_renewal, validity};
 

@@ -144,7 +144,9 @@ fn has_usage(certificate: &CertificateDer<'_>, wanted: [u64; 3]) -> bool {
     usage.value.other.iter().any(|oid| oid.iter().is_some_and(|arcs| arcs.eq(wanted)))
 }
 
-pub(crate) fn provider() -> Arc<CryptoProvider> {
+/// The cryptography of every TLS connection.
+#[expect(deprecated, reason = "ring lacks post-quantum key exchange; deny.toml says why we keep to it")]
+pub fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 

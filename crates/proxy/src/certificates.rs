@@ -11,7 +11,6 @@ use anyhow::Context as _;
 use pki::Bundle;
 use ring::digest;
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::{CertificateDer, ServerName};
@@ -136,7 +135,7 @@ impl Tls {
         for authority in Bundle::from_pem(postgres_ca).context("use --postgres-ca")?.certificates() {
             roots.add(authority.clone()).context("use --postgres-ca")?;
         }
-        let mut to_postgres = ClientConfig::builder_with_provider(provider())
+        let mut to_postgres = ClientConfig::builder_with_provider(pki::provider())
             .with_protocol_versions(versions)?
             .with_root_certificates(roots)
             .with_no_client_auth();
@@ -159,7 +158,7 @@ impl ClientTls {
         let (chain, key) = pki::identity(certificate, key).context("use --server-tls")?;
         let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
         let (end_point, own_name) = (end_point(shown), first_name(shown));
-        let mut config = ServerConfig::builder_with_provider(provider())
+        let mut config = ServerConfig::builder_with_provider(pki::provider())
             .with_protocol_versions(versions)?
             .with_no_client_auth()
             .with_single_cert(chain, key)
@@ -170,10 +169,6 @@ impl ClientTls {
         config.send_tls13_tickets = 0;
         Ok(Self { acceptor: Arc::new(config).into(), end_point, own_name })
     }
-}
-
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
 }
 
 /// The channel binding `tls-server-end-point` of RFC 5929: the certificate's digest, with the hash function of

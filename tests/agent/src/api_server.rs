@@ -238,7 +238,7 @@ fn parse_request(uri: &Uri) -> ParsedRequest<'_> {
 
 impl ParsedRequest<'_> {
     fn selected_name(&self) -> &str {
-        let selector = self.query.get("fieldSelector").map(String::as_str).unwrap_or_default();
+        let selector = self.query.get("fieldSelector").map_or_default(String::as_str);
         selector.strip_prefix("metadata.name=").expect("agents may only list and watch by name (K17)")
     }
 }

@@ -21,7 +21,7 @@ use crate::test_cluster::TestCluster;
 /// After how many evenly spread steps of each scenario `some-steps` kills the agent.
 const POINTS: usize = 3;
 const CLUSTERS_AT_ONCE: usize = 4;
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1200);
+const SCENARIO_TIMEOUT: Duration = Duration::from_mins(20);
 
 struct ReferenceRun {
     steps: Vec<AgentStep>,

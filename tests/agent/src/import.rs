@@ -59,7 +59,7 @@ async fn differences_are_noticed(importing: &ImportingCluster) -> Result<()> {
     let mut before = String::new();
     for (change, part) in DIFFERENCES {
         importing.target()?.sql("shop", change).await?;
-        let report = importing.compare(&expected).await.err().map(|it| it.to_string()).unwrap_or_default();
+        let report = importing.compare(&expected).await.err().map_or_default(|it| it.to_string());
         ensure!(report.contains(part) && !before.contains(part), "`{change}` is not noticed: {report}");
         before = report;
     }

@@ -12,8 +12,8 @@ use anyhow::Result;
 use jiff::Timestamp;
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-use tokio_rustls::rustls::{ServerConfig, crypto::ring::default_provider};
 
 use crate::objects::NAMESPACE;
 
@@ -60,7 +60,7 @@ fn acceptor(authority: &pki::Authority) -> Result<TlsAcceptor> {
     let issued = authority.issue(&pki::Leaf::server(vec![HOST.to_owned()]), Timestamp::now())?;
     let certificate = CertificateDer::from_pem_slice(issued.certificate_pem().as_bytes())?;
     let key = PrivateKeyDer::from_pem_slice(issued.key_pem().as_bytes())?;
-    let config = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+    let config = ServerConfig::builder_with_provider(pki::provider())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![certificate], key)?;

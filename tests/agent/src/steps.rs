@@ -108,7 +108,7 @@ impl Steps {
     }
 
     pub fn taken(&self) -> Vec<AgentStep> {
-        self.0.lock().unwrap().order.as_ref().map(|order| order.taken.clone()).unwrap_or_default()
+        self.0.lock().unwrap().order.as_ref().map_or_default(|order| order.taken.clone())
     }
 
     /// Whether the scenario has begun: it has no `prelude`, or the kill for the `prelude` has happened.

@@ -179,7 +179,7 @@ impl ClientPod {
         host: &str,
         ip: Option<&str>,
     ) -> Result<ServerState> {
-        let at = ip.map(|ip| format!("&at={ip}")).unwrap_or_default();
+        let at = ip.map_or_default(|ip| format!("&at={ip}"));
         self.page(world, &format!("ask?host={host}{at}")).await
     }
 

@@ -103,7 +103,7 @@ pub(crate) async fn dump(world: &E2eWorld) {
 }
 
 async fn list_pods(world: &E2eWorld, namespace: &str) -> Vec<Pod> {
-    world.api(namespace).list(&ListParams::default()).await.map(|list| list.items).unwrap_or_default()
+    world.api(namespace).list(&ListParams::default()).await.map_or_default(|list| list.items)
 }
 
 fn is_member(pod: &Pod) -> bool {

@@ -16,7 +16,7 @@ use crate::scenarios::{SCENARIOS, Scenario};
 use crate::world::{self, E2eWorld};
 use crate::{bench, diagnose, faults, judge, life, policies};
 
-const SCENARIO_TIMEOUT: Duration = Duration::from_secs(1800);
+const SCENARIO_TIMEOUT: Duration = Duration::from_mins(30);
 
 /// End-to-end tests on a real Kubernetes.
 #[derive(Parser)]

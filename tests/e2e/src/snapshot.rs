@@ -253,7 +253,7 @@ impl fmt::Display for ClusterSnapshot {
                 member.node.as_deref().unwrap_or("-"),
                 if member.ready { "ready" } else { "not ready" },
                 if member.terminating { " terminating" } else { "" },
-                member.waiting.as_deref().map(|text| format!(" {text}")).unwrap_or_default(),
+                member.waiting.as_deref().map_or_default(|text| format!(" {text}")),
                 member.restarts
             )?;
         }

@@ -132,7 +132,7 @@ impl Message {
             b'E' | b'N' => {
                 self.body.ends_with(&[0, 0])
                     && self.field(b'C').is_some_and(|code| code.len() == 5)
-                    && [b'S', b'V', b'M'].iter().all(|kind| self.field(*kind).is_some())
+                    && b"SVM".iter().all(|kind| self.field(*kind).is_some())
             }
             b'T' | b't' | b'D' | b'G' | b'H' | b'd' | b'A' | b'V' => true,
             _ => false,

@@ -1,8 +1,6 @@
 //! One test for each row of the table of outcomes in docs/proxy.md. Each also passes the simulator's own checks,
 //! so a session that continues has the state that it had.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 use std::collections::BTreeSet;
 use std::time::Duration;
 

@@ -124,7 +124,7 @@ pub fn digest(seed: u64, kind: SeedKind) -> u64 {
     let mut world = prepared(seed, Rules::default(), WorldRules::default(), kind, false);
     world.digest = Some(RefCell::default());
     let outcome = run_to_end(&mut world, kind.features);
-    let mut digest = world.digest.take().map(RefCell::into_inner).unwrap_or_default();
+    let mut digest = world.digest.take().map_or_default(RefCell::into_inner);
     (outcome.events, outcome.acknowledged, outcome.epochs, outcome.violation).hash(&mut digest);
     digest.finish()
 }
@@ -260,12 +260,12 @@ fn run_to_end(world: &mut World, features: Features) -> SeedOutcome {
         forced: world.oracle.forced_terms,
         given_up: world.oracle.given_up,
         gaps: world.oracle.gaps,
-        faults: world.notes.take().map(RefCell::into_inner).unwrap_or_default(),
+        faults: world.notes.take().map_or_default(RefCell::into_inner),
         fault_count: world.fault_count,
         late_writes,
-        pools: world.pools.as_ref().map(|pools| pools.counts).unwrap_or_default(),
-        upgrades: world.upgrades.as_ref().map(|upgrades| upgrades.counts).unwrap_or_default(),
-        logical: world.outside.as_ref().map(|outside| outside.counts).unwrap_or_default(),
+        pools: world.pools.as_ref().map_or_default(|pools| pools.counts),
+        upgrades: world.upgrades.as_ref().map_or_default(|upgrades| upgrades.counts),
+        logical: world.outside.as_ref().map_or_default(|outside| outside.counts),
     }
 }
 

@@ -99,7 +99,7 @@ impl ScenarioRunner {
             }
             _ => act(self.world()?, &words)?,
         }
-        Ok(self.world.as_mut().map(take_transcript).unwrap_or_default())
+        Ok(self.world.as_mut().map_or_default(take_transcript))
     }
 
     fn run(&mut self, done: impl Fn(&World) -> bool, bound: u64) -> anyhow::Result<String> {
@@ -110,7 +110,7 @@ impl ScenarioRunner {
 }
 
 fn take_transcript(world: &mut World) -> String {
-    let notes = world.notes.replace(RefCell::default()).map(RefCell::into_inner).unwrap_or_default();
+    let notes = world.notes.replace(RefCell::default()).map_or_default(RefCell::into_inner);
     let mut said = String::new();
     for note in notes {
         let _ = writeln!(said, "{}", note.trim_end());

@@ -31,12 +31,12 @@ fn messages(tokens: TokenStream) -> Vec<String> {
     let tokens: Vec<_> = tokens.into_iter().collect();
     let (mut found, mut is_test_item) = (Vec::new(), false);
     for (index, token) in tokens.iter().enumerate() {
-        let before = |steps| index.checked_sub(steps).map(|at| tokens[at].to_string()).unwrap_or_default();
+        let before = |steps| index.checked_sub(steps).map_or_default(|at| tokens[at].to_string());
         match token {
             TokenTree::Literal(literal) => found.push(literal.to_string()),
             TokenTree::Punct(mark) if mark.as_char() == ';' => is_test_item = false,
             TokenTree::Group(group) => {
-                let first = group.stream().into_iter().next().map(|it| it.to_string()).unwrap_or_default();
+                let first = group.stream().into_iter().next().map_or_default(|it| it.to_string());
                 let is_skipped = match group.delimiter() {
                     Delimiter::Bracket => {
                         is_test_item |= group.to_string().replace(' ', "") == "[cfg(test)]";

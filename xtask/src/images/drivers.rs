@@ -18,7 +18,7 @@ use crate::{checkout, command, packages};
 
 pub(crate) const REFERENCE: &str = "rig.test/drivers:dev";
 const RUNTIMES: [&str; 6] =
-    ["python3", "nodejs", "openjdk-21-jre-headless", "php-cli", "php-pgsql", "libdbd-pg-perl"];
+    ["python3", "nodejs", "openjdk-25-jre-headless", "php-cli", "php-pgsql", "libdbd-pg-perl"];
 /// Where the programs are in the image.
 const HOME: &str = "/opt/drivers";
 
@@ -87,6 +87,7 @@ fn go(source: &Path) -> Result<()> {
     let go = |arguments: &[&str]| {
         let mut go = Command::new(&compiler);
         go.args(arguments).current_dir(source).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly");
+        go.env("GOTOOLCHAIN", "auto");
         go
     };
     command::run("check the Go program", go(&["vet", "."]))?;
@@ -108,7 +109,7 @@ fn java(source: &Path) -> Result<()> {
     packages::provide("javac", "default-jdk-headless")?;
     fetch_jars(source)?;
     let mut compile = Command::new("javac");
-    compile.args(["--release", "17", "-Xlint:all", "-Werror", "--class-path", "*"]);
+    compile.args(["--release", "25", "-Xlint:all", "-Werror", "--class-path", "*"]);
     compile.args(["Drivers.java", "Pools.java", "Timeouts.java"]).current_dir(source);
     command::run("build the Java program", compile)
 }

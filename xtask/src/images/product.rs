@@ -106,7 +106,7 @@ impl Product {
             programs.push(sbom::ShippedProgram { name, sha256: archive::sha256(&directory.join(name))? });
         }
         let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache, architecture)).transpose()?;
-        let packages = pgbackrest.as_ref().map(pgbackrest::PgbackrestBundle::packages).unwrap_or_default();
+        let packages = pgbackrest.as_ref().map_or_default(pgbackrest::PgbackrestBundle::packages);
         let bill = sbom::with_packages(
             &sbom::document(self.file, architecture, &programs, &all_programs())?,
             architecture,

@@ -117,6 +117,10 @@ impl RelayTls {
             read.with_context(|| format!("reading {file}"))
         };
         let key = PrivateKeyDer::from_pem_file(layout.pki("apiserver.key")).context("reading the key")?;
+        #[expect(
+            deprecated,
+            reason = "ring lacks post-quantum key exchange; deny.toml says why we keep to it"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let mut near = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_safe_default_protocol_versions()?
@@ -245,13 +249,13 @@ mod tests {
         }
     }
 
-    impl Read for &mut Pipe {
+    impl Read for Pipe {
         fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
             self.incoming.read(into)
         }
     }
 
-    impl Write for &mut Pipe {
+    impl Write for Pipe {
         fn write(&mut self, from: &[u8]) -> io::Result<usize> {
             self.written.write(from)
         }
@@ -286,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_truncated_request_is_an_error() {
-        let of = |text: &str| read_request(&mut &mut Pipe::of(text));
+        let of = |text: &str| read_request(&mut Pipe::of(text));
         assert!(of("").unwrap().is_none());
         assert!(of("GET / HTTP/1.1\r\n").is_err());
         assert!(of("PUT / HTTP/1.1\r\nContent-Length: 9\r\n\r\nhalf").is_err());

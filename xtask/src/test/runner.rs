@@ -21,7 +21,7 @@ use super::results::{Results, TestOutcome};
 use crate::command;
 
 /// A test that prints nothing for this long hangs. The tests' own timeouts are shorter.
-const PATIENCE: Duration = Duration::from_secs(35 * 60);
+const PATIENCE: Duration = Duration::from_mins(35);
 /// How much of a failed test's output is printed at once, and how much again at the end of the run.
 const PRINTED_LINES: usize = 400;
 const REPEATED_LINES: usize = 14;

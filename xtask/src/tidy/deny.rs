@@ -83,7 +83,7 @@ fn finding(reported: &Value) -> Option<String> {
     if fields["severity"] != "error" {
         return None;
     }
-    let list = |name: &str| fields[name].as_array().map(Vec::as_slice).unwrap_or_default();
+    let list = |name: &str| fields[name].as_array().map_or_default(Vec::as_slice);
     let name = &list("graphs").first()?["Krate"];
     let (name, version) = (name["name"].as_str()?, name["version"].as_str()?);
     // A label's `span` is the offending text, such as a license. Skip spans that repeat the crate's name.

@@ -201,7 +201,7 @@ pub(super) async fn write_configuration(
     let mut settings = context.configuration(upstream.as_ref(), names, access)?;
     let effective = settings.user.effective();
     settings.protocol.floors =
-        control.map(|control| floors(control, &effective, binaries.major())).unwrap_or_default();
+        control.map_or_default(|control| floors(control, &effective, binaries.major()));
     let lowest = settings.protocol.floors.clone();
     context.server.facts.update(|facts| facts.floors = lowest);
     settings.write(&context.server.layout).await?;

@@ -92,7 +92,7 @@ impl SwitchoverCheckpoints {
         if !view.is_asked_to_leave() || are_stale {
             self.task = None;
         } else if decision.writes_checkpoints {
-            let hurry = self.task.as_ref().map(|task| task.hurry.clone()).unwrap_or_default();
+            let hurry = self.task.as_ref().map_or_default(|task| task.hurry.clone());
             if !self.has_time(view, grace_period, now) {
                 hurry.cancel();
             }

@@ -99,7 +99,7 @@ pub(crate) fn leader_status(
                 passwords_differ: findings
                     .filter(|_| own)
                     .and_then(|findings| findings.passwords_differ.clone()),
-                diverged_wal: findings.map(|findings| findings.diverged_wal.clone()).unwrap_or_default(),
+                diverged_wal: findings.map_or_default(|findings| findings.diverged_wal.clone()),
                 outgrown: findings.and_then(|findings| findings.outgrown),
                 restore_bytes: findings.and_then(|findings| findings.restore_bytes),
                 used_bytes: findings.filter(|_| is_heard).and_then(|findings| findings.used_bytes),
@@ -123,8 +123,8 @@ pub(crate) fn leader_status(
             .or(announced.timeline)
             .map(|it| i64::from(it.0)),
         members,
-        databases: own.map(|notes| notes.databases.to_vec()).unwrap_or_default(),
-        roles_without_resource: own.map(|notes| notes.roles_without_resource.to_vec()).unwrap_or_default(),
+        databases: own.map_or_default(|notes| notes.databases.to_vec()),
+        roles_without_resource: own.map_or_default(|notes| notes.roles_without_resource.to_vec()),
         backup: own.and_then(|notes| notes.backup.as_deref().cloned()),
         wal_switch: own.and_then(|notes| notes.wal_switch.clone()),
         proxies: own.and_then(|notes| notes.proxies.clone()),

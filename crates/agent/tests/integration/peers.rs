@@ -173,9 +173,8 @@ async fn notes_reach_the_peers_and_can_be_withdrawn() {
     let (zero, one) = cluster.pair();
     let kept = api::KeptWal { path: "/data/diverged/1".into(), bytes: 16_777_216 };
     one.note(MemberNotes { diverged_wal: vec![kept.clone()], ..MemberNotes::default() });
-    let seen = |channel: &Channel| {
-        channel.notes().get(&name(1)).map(|notes| notes.diverged_wal.clone()).unwrap_or_default()
-    };
+    let seen =
+        |channel: &Channel| channel.notes().get(&name(1)).map_or_default(|notes| notes.diverged_wal.clone());
     eventually("the note is there", || seen(&zero) == [kept.clone()]).await;
     assert!(hears(&zero, 1, |peer| peer.announcement.boot == Boot(2)), "beside the announcement");
     one.note(MemberNotes::default());

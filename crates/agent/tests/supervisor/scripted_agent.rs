@@ -21,8 +21,7 @@ fn run() {
 
 fn command() -> PostmasterCommand {
     let dir = PathBuf::from(std::env::var("DIR").unwrap());
-    let args =
-        std::env::var("ARGS").map(|args| args.split(' ').map(str::to_owned).collect()).unwrap_or_default();
+    let args = std::env::var("ARGS").map_or_default(|args| args.split(' ').map(str::to_owned).collect());
     let program = std::env::var("PROGRAM").map_or_else(|_| dir.join("postgres"), PathBuf::from);
     // Only a real server has a logging collector.
     let log_directory = dir.join("pgdata/PG_VERSION").exists().then(|| dir.join("log"));

@@ -297,7 +297,7 @@ impl LeaseWorld {
         let me = if same { "same".to_owned() } else { format!("n{index}.{}", node.life) };
         // A candidate with priority 0 never leads.
         let priority = if only_watches && index > 2 { 0 } else { u32::try_from(priority).unwrap_or(1) };
-        let rules = self.mutation.map(|mutation| mutation.rules).unwrap_or_default();
+        let rules = self.mutation.map_or_default(|mutation| mutation.rules);
         let candidate =
             Candidate::new(me, node.times).standing(format!("n{index}"), priority).with_rules(rules);
         let mut simulated = SimulatedCandidate::new(candidate);

@@ -128,7 +128,7 @@ pub async fn run_while(
             running.send(WatchdogMessage::End(boottime().after(grace))).await;
         }
         tokio::select! {
-            code = running.wait() => return Ok(Some(code?).filter(|_| !stopped && !is_sigterm_due(until))),
+            code = running.wait() => return Ok((!stopped && !is_sigterm_due(until)).then_some(code?)),
             () = lead.changed() => {}
         }
         stopped |= is_sigterm_due(until);

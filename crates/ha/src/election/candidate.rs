@@ -344,7 +344,7 @@ impl Candidate {
     /// The Lease's content with this candidate as the holder. The caller sets the epoch.
     fn content_as_holder(&self, record: Option<&ElectionRecord>) -> Content {
         let before = record.map(|record| &record.content);
-        let mut candidates = before.map(|before| before.candidates.clone()).unwrap_or_default();
+        let mut candidates = before.map_or_default(|before| before.candidates.clone());
         let again = before.is_some_and(|before| before.holder.as_ref() == Some(&self.me));
         if again && self.renewals >= RENEWALS_PER_CLEANUP {
             candidates.clear();

@@ -74,7 +74,7 @@ pub async fn revise_members(
     desired: &DesiredCluster,
     refusal: Option<&Refusal>,
 ) -> Option<DesiredMembers> {
-    let refused_templates = refusal.map(|it| it.pools.clone()).unwrap_or_default();
+    let refused_templates = refusal.map_or_default(|it| it.pools.clone());
     let mut revised = refusal.map(|it| Box::new(desired.members_after_refusal(observed, &it.pools)));
     let mut with_refusals = None;
     // A new plan may turn to another pool, and each round rules one pool out.

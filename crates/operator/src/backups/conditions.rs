@@ -33,7 +33,7 @@ pub(super) fn with_conditions(
         // With a false `Ready`, an old request that is still in Git would hold up every later release.
         BackupPhase::Expired => Vec::new(),
     };
-    let before = object.status.as_ref().map(|status| status.conditions.as_slice()).unwrap_or_default();
+    let before = object.status.as_ref().map_or_default(|status| status.conditions.as_slice());
     let observed_generation = object.metadata.generation;
     let conditions = merge(before, wanted, observed_generation, now);
     PostgresBackupStatus { observed_generation, conditions, ..status }

@@ -375,7 +375,7 @@ mod tests {
     fn a_request_goes_to_the_leader_until_it_is_made_or_has_failed() {
         let plan = |status: Value, before: Value| {
             let plan = make_plan(&cluster(&status), vec![object("now", &json!({"type": "full"}), &before)]);
-            let status_with = plan.statuses.into_iter().next().map(|(_, status)| status).unwrap_or_default();
+            let status_with = plan.statuses.into_iter().next().map_or_default(|(_, status)| status);
             (plan.requests.len(), status_with.phase, status_with.message.unwrap_or_default())
         };
         let (requests, phase, message) = plan(json!({"problem": "no bucket: create it"}), Value::Null);

@@ -60,7 +60,7 @@ pub fn build(
     now: Timestamp,
 ) -> Result<Certificates, CertificateError> {
     // The Secrets of a proxy that is being removed are no longer written, so no rotation may wait for them.
-    let proxy = cluster.spec.proxy.as_ref().map(|_| existing.proxy.clone()).unwrap_or_default();
+    let proxy = cluster.spec.proxy.as_ref().map_or_default(|_| existing.proxy.clone());
     let existing = &CertificateSecrets { proxy, ..existing.clone() };
     let leaves = leaves(cluster);
     let of_proxy = proxy::leaves(cluster);

@@ -87,7 +87,7 @@ mod tests {
                 "spec": {"resources": {"requests": {"storage": asked}}},
                 "status": {"phase": "Bound", "capacity": {"storage": "10Gi"}, "allocatedResourceStatuses": {"storage": resize}}});
             let next = new_request(&serde_json::from_value(claim).unwrap(), wanted.parse().unwrap());
-            next.map(|size| size.to_string()).unwrap_or_default()
+            next.map_or_default(|size| size.to_string())
         };
         assert_eq!(next("10Gi", "", "20Gi"), "20Gi");
         assert_eq!(next("10Gi", "", "5Gi"), "");

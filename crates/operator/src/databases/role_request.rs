@@ -150,10 +150,7 @@ impl RoleRequest<'_> {
         let salt = site.role_salts.get(&self.resource.name);
         let password = password.map(|password| {
             let verifier = salt.and_then(|salt| Verifier::with_salt_text(password, salt));
-            WantedPassword {
-                verifier: verifier.map(|it| it.as_str().to_owned()).unwrap_or_default(),
-                generated,
-            }
+            WantedPassword { verifier: verifier.map_or_default(|it| it.as_str().to_owned()), generated }
         });
         let resource = format!("{}/{}", self.resource.namespace(), self.resource.object_name());
         Some(ComingPassword { role: self.resource.name.clone(), resource, password })

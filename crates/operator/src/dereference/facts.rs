@@ -184,7 +184,7 @@ impl ClusterFacts {
     pub fn new(cluster: &PostgresCluster, observed: &ObservedObjects, now: Timestamp) -> Self {
         let record = observed.known_record();
         let name = cluster.name_any();
-        let electorates = record.map(|record| record.electorates.as_slice()).unwrap_or_default();
+        let electorates = record.map_or_default(|record| record.electorates.as_slice());
         let names_in = |electorate: &ha::Electorate| {
             electorate.members.iter().map(|member| member.name.0.clone()).collect::<Vec<_>>()
         };
@@ -194,7 +194,7 @@ impl ClusterFacts {
             |pod: &str| pools.iter().any(|pool| pool.is_passive() && pool.ordinal(pod).is_some());
         let mut in_current_electorate = match record {
             Some(record) if record.has_lease() => streaming_standbys(cluster, record),
-            _ => current.map(names_in).unwrap_or_default().into_iter().collect(),
+            _ => current.map_or_default(names_in).into_iter().collect(),
         };
         in_current_electorate.retain(|pod| !is_passive(pod));
         let replicas = observed
@@ -207,10 +207,7 @@ impl ClusterFacts {
             member_facts(cluster, observed, &pools, now).into_iter().partition(|(pod, _)| is_passive(pod));
         let facts = Self {
             instances: u32::try_from(cluster.spec.instances).unwrap_or(1),
-            planned_members: observed
-                .member_settings()
-                .map(|it| it.members.into_keys().collect())
-                .unwrap_or_default(),
+            planned_members: observed.member_settings().map_or_default(|it| it.members.into_keys().collect()),
             replicas,
             leadership: Leadership::new(record, is_writable(cluster, observed, &members)),
             members,
@@ -225,7 +222,7 @@ impl ClusterFacts {
             in_any_electorate: electorates.iter().flat_map(names_in).collect(),
             unrecorded_copies: if record.is_some() { BTreeSet::new() } else { claim_owners(observed) },
             in_current_electorate,
-            acks: current.map(|electorate| required_acks(cluster, electorate)).unwrap_or_default(),
+            acks: current.map_or_default(|electorate| required_acks(cluster, electorate)),
             when_short: cluster.spec.durability.when_short(),
             certificates: BTreeMap::new(),
             replace_after: cluster.spec.failover.replace_after.map(api::Duration::as_std),
@@ -470,7 +467,7 @@ fn reported_certificates(
     cluster: &PostgresCluster,
     facts: &ClusterFacts,
 ) -> BTreeMap<String, Option<String>> {
-    let reported = cluster.status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
+    let reported = cluster.status.as_ref().map_or_default(|status| status.members.as_slice());
     let passive = facts.passive.iter().filter(|(_, member)| member.ready && !member.terminating);
     facts
         .electable_pools()
@@ -505,7 +502,7 @@ fn member_facts(
     pools: &[PoolFacts],
     now: Timestamp,
 ) -> BTreeMap<String, MemberFacts> {
-    let reported = cluster.status.as_ref().map(|status| status.members.as_slice()).unwrap_or_default();
+    let reported = cluster.status.as_ref().map_or_default(|status| status.members.as_slice());
     observed
         .pods
         .iter()

@@ -248,7 +248,7 @@ pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
 fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     let of_pools = pools::find_refusal(inputs.observed);
     let no = |reason, message: String| {
-        let more = of_pools.as_ref().map(|(_, why)| format!("; also, {why}")).unwrap_or_default();
+        let more = of_pools.as_ref().map_or_default(|(_, why)| format!("; also, {why}"));
         WantedCondition::new(types::SPEC_VALID, false, reason, message + &more)
     };
     match (&inputs.refusal, refused_parameters(inputs)) {

@@ -67,7 +67,7 @@ pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
 fn describe_losses(slots: &[LogicalSlotStatus]) -> Option<String> {
     let mut lost = slots.iter().filter(|slot| slot.lost.is_some());
     let first = lost.next()?.describe_loss()?;
-    let more = name_slots(lost).map(|names| format!("; also lost: {names}")).unwrap_or_default();
+    let more = name_slots(lost).map_or_default(|names| format!("; also lost: {names}"));
     Some(first + &more)
 }
 

@@ -77,8 +77,7 @@ pub(super) fn describe(
         (Stage::Starting, _) => {
             let error = applied.error().filter(|it| !it.is_conflict()).map(ApplyError::message);
             let error = error.filter(|_| !observed.unpatched_pods(target).is_empty());
-            let but =
-                error.map(|why| format!(", but the operator {why}; run: {command}")).unwrap_or_default();
+            let but = error.map_or_default(|why| format!(", but the operator {why}; run: {command}"));
             (
                 Step::Starting,
                 format!("the data is converted, and writes wait for PostgreSQL {to} to start{but}"),

@@ -105,7 +105,7 @@ fn ready_by_members(inputs: &StatusInputs<'_>) -> WantedCondition {
     match &inputs.observed.objects.record {
         RecordRead::Missing if inputs.observed.objects.is_new_cluster() => first_primary(inputs),
         RecordRead::Missing | RecordRead::Awaited(_) => {
-            let why = inputs.lost_record.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+            let why = inputs.lost_record.as_ref().map_or_default(|why| format!(": {why}"));
             lost(format!(
                 "the record (Lease) is gone while volumes exist; nothing is initialised or elected until it is restored from what all members keep{why}; see docs/failover.md#a-lost-record"
             ))
@@ -173,7 +173,7 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     if let Some(not_ready) = first_standby::not_ready(inputs) {
         return not_ready;
     }
-    let why = problem(inputs, &name.0).map(|why| format!(": {why}")).unwrap_or_default();
+    let why = problem(inputs, &name.0).map_or_default(|why| format!(": {why}"));
     let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
     WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
 }

@@ -37,7 +37,7 @@ impl Growth {
     ) -> Self {
         let cluster = &observed.facts.cluster;
         let stored = observed.objects.templates.as_ref().and_then(Choices::from_config_map);
-        let stored = stored.map(|choices| choices.grown_sizes).unwrap_or_default();
+        let stored = stored.map_or_default(|choices| choices.grown_sizes);
         let reports = observed.cluster.status.as_ref().map_or(&[][..], |status| &status.members);
         let mut growth = Self::default();
         for ValidatedPool { id, storage, .. } in pools {

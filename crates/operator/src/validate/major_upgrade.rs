@@ -159,7 +159,7 @@ impl ValidatedCluster {
     pub fn late_cancellation(&self) -> Option<String> {
         let committed = self.choices.upgrade.as_ref().filter(|target| target.to == self.choices.version);
         let UpgradeTarget { to, image, .. } = committed.filter(|target| target.is_undone_by(&self.spec))?;
-        let and_image = self.spec.image.as_ref().map(|_| format!(" and image: {image}")).unwrap_or_default();
+        let and_image = self.spec.image.as_ref().map_or_default(|_| format!(" and image: {image}"));
         Some(format!(
             "version: the data is already upgraded to PostgreSQL {to}, and only a restore leads back; write version: {to}{and_image}"
         ))

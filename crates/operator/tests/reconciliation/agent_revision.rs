@@ -59,7 +59,7 @@ fn restarted(spec: &str) -> PostgresCluster {
 
 fn describe(status: &PostgresClusterStatus, type_: &str) -> String {
     let found = status.conditions.iter().find(|condition| condition.type_ == type_);
-    found.map(|it| format!("{} {}: {}", it.status, it.reason, it.message)).unwrap_or_default()
+    found.map_or_default(|it| format!("{} {}: {}", it.status, it.reason, it.message))
 }
 
 #[test]

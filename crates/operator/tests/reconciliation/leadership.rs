@@ -30,7 +30,7 @@ fn plan_phase_and_ready() {
         ("led, routed", healthy().record, Some(3)),
         ("switchover", changed("handover", json!({"to": "pg-1"})), Some(3)),
     ] {
-        let slices = routed_epoch.map(|epoch| write_route(epoch, "uid-0")).unwrap_or_default();
+        let slices = routed_epoch.map_or_default(|epoch| write_route(epoch, "uid-0"));
         let objects = ObservedObjects { record, slices, ..healthy() };
         for (change, instances) in [("none", 3), ("template", 3), ("restart", 3), ("fewer", 2), ("stop", 0)] {
             let mut observed = observe(&with_spec(&format!("  instances: {instances}")), &objects);

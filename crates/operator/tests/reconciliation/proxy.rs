@@ -50,7 +50,7 @@ fn condition(spec: &str, objects: &ObservedObjects) -> String {
     let desired = build::build(&observed, &validation, &OperatorPods::default());
     let inputs = StatusInputs::new(&observed, &validation, desired.as_ref(), &ApplyOutcome::default(), None);
     let found = compute_status(&inputs).conditions.into_iter().find(|it| it.type_ == types::PROXY_READY);
-    found.map(|it| format!("{} {}: {}", it.status, it.reason, it.message)).unwrap_or_default()
+    found.map_or_default(|it| format!("{} {}: {}", it.status, it.reason, it.message))
 }
 
 /// If the pod template in this snapshot changes, an upgrade of the operator ends every session (K12).

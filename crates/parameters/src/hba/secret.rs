@@ -79,7 +79,7 @@ fn quote(text: &str) -> String {
 /// # Errors
 /// If a reference is malformed, too long, or in an unsupported option.
 pub fn references(line: &str) -> Result<Vec<Reference>, Refused> {
-    let options = parts(line).map(|parts| parts.options).unwrap_or_default();
+    let options = parts(line).map_or_default(|parts| parts.options);
     options.iter().flatten().filter_map(|word| Reference::of(word).transpose()).collect()
 }
 

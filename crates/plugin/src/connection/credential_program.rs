@@ -52,7 +52,7 @@ pub(super) async fn fetch_credential(program: &ExecConfig) -> Result<IssuedCrede
     );
     let answer: Option<ExecCredential> =
         serde_json::from_slice(&output.stdout).ok().or_else(|| serde_yaml::from_slice(&output.stdout).ok());
-    let mut issued = answer.map(|it| it.status).unwrap_or_default();
+    let mut issued = answer.map_or_default(|it| it.status);
     for text in [&mut issued.token, &mut issued.client_certificate_data, &mut issued.client_key_data] {
         text.take_if(|it| it.is_empty());
     }

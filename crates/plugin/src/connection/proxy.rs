@@ -40,7 +40,7 @@ fn is_exempt(server: &Uri, default_port: u16, no_proxy: &str) -> bool {
         "" => false,
         "*" => true,
         range if address.is_some() => {
-            Matcher::builder().all("unused").no(range).build().intercept(server).is_none()
+            Matcher::builder().all("unused").no(range).build_lossy().intercept(server).is_none()
         }
         domain => host == domain || host.ends_with(&format!(".{}", domain.trim_start_matches(['*', '.']))),
     };

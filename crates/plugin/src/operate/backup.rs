@@ -63,7 +63,7 @@ fn progress(backup: &PostgresBackup) -> Progress {
             "the backup {name} is complete: {} in {}{}",
             terminal::bytes(stored.size.unsigned_abs()),
             stored.duration,
-            status.repository.as_ref().map(|it| format!(", in the repository {it}")).unwrap_or_default()
+            status.repository.as_ref().map_or_default(|it| format!(", in the repository {it}"))
         )),
         (Some(BackupPhase::Failed | BackupPhase::Expired), ..) => {
             Progress::Failed(message.unwrap_or_else(|| "it is not in the repository".to_owned()))

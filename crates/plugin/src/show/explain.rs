@@ -134,7 +134,7 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
                 })
             }
         },
-        reasons: agents.reports.get(&name).map(|it| it.reasons.clone()).unwrap_or_default(),
+        reasons: agents.reports.get(&name).map_or_default(|it| it.reasons.clone()),
         if_lost: situation
             .as_ref()
             .filter(|_| leader.is_some() && !commits_wait && unknown.is_empty() && faulty.is_empty())

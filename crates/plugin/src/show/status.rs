@@ -205,7 +205,7 @@ impl Member {
             version: reported.and_then(|it| it.version.as_ref()?.split(' ').next().map(str::to_owned)),
             volume_used_bytes: volume.map(|(used, _)| used),
             volume_size_bytes: volume.map(|(_, size)| size),
-            derived_parameters: report.map(|it| it.status.derived_parameters.clone()).unwrap_or_default(),
+            derived_parameters: report.map_or_default(|it| it.status.derived_parameters.clone()),
             name,
         }
     }

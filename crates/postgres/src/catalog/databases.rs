@@ -252,13 +252,13 @@ pub async fn ensure_database(
         // to Bob. `ensure_contents` must now revoke that right, and the statement for that has to name Alice.
         owner: (granted.and_then(|granted| granted.owner.clone()).or_else(|| former_owner.clone()))
             .or_else(|| Some(database.owner.clone())),
-        grants: granted.map(|granted| granted.grants.clone()).unwrap_or_default(),
-        grant_schemas: granted.map(|granted| granted.grant_schemas.clone()).unwrap_or_default(),
+        grants: granted.map_or_default(|granted| granted.grants.clone()),
+        grant_schemas: granted.map_or_default(|granted| granted.grant_schemas.clone()),
         schema_oids: granted.and_then(|granted| granted.schema_oids.clone()),
-        connecting: granted.map(|granted| granted.connecting.clone()).unwrap_or_default(),
+        connecting: granted.map_or_default(|granted| granted.connecting.clone()),
         inherited: granted.is_some_and(|granted| granted.inherited || !is_ours),
-        begun: ours.map(|ours| ours.begun.clone()).unwrap_or_default(),
-        parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
+        begun: ours.map_or_default(|ours| ours.begun.clone()),
+        parameters: earlier.map_or_default(|earlier| earlier.parameters.clone()),
         has_set_search_path: ours.is_some_and(|ours| ours.has_set_search_path),
         ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
     };

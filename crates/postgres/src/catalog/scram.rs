@@ -47,7 +47,7 @@ impl Verifier {
     }
 
     pub(crate) fn salt(&self) -> Vec<u8> {
-        parts(&self.0).map(|parts| parts.salt).unwrap_or_default()
+        parts(&self.0).map_or_default(|parts| parts.salt)
     }
 
     pub fn salt_text(&self) -> String {

@@ -25,7 +25,7 @@ pub const PROGRAMS: &[&str] =
 #[derive(Debug, thiserror::Error)]
 pub enum BinariesError {
     /// No directory has all of [`PROGRAMS`] in a suitable major version.
-    #[error("no PostgreSQL{} server programs in {}", wanted.map(|m| format!(" {m}")).unwrap_or_default(), join_paths(places))]
+    #[error("no PostgreSQL{} server programs in {}", wanted.map_or_default(|m| format!(" {m}")), join_paths(places))]
     NotFound {
         wanted: Option<Major>,
         /// The major versions that were found, supported or not.
@@ -141,7 +141,7 @@ fn parse_minor(text: &str) -> Option<u16> {
 
 fn search_directories() -> Vec<PathBuf> {
     let mut places: Vec<PathBuf> =
-        std::env::var_os("PATH").map(|p| std::env::split_paths(&p).collect()).unwrap_or_default();
+        std::env::var_os("PATH").map_or_default(|p| std::env::split_paths(&p).collect());
     for major in (SUPPORTED.start().0..=SUPPORTED.end().0).rev() {
         places.push(format!("/usr/lib/postgresql/{major}/bin").into());
         places.push(format!("/usr/pgsql-{major}/bin").into());

@@ -21,7 +21,7 @@ use crate::settings::own_sessions::SessionSettings;
 use crate::{Binaries, Layout, Session};
 
 /// How long a part of the import may do no work at all. A scan of a bloated table can send nothing for minutes.
-pub(super) const PATIENCE: Duration = Duration::from_secs(900);
+pub(super) const PATIENCE: Duration = Duration::from_mins(15);
 
 /// How long a backend may take to notice that its `pg_restore` has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);

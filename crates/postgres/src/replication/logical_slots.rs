@@ -111,7 +111,7 @@ pub async fn survey(session: &Session, binaries: &Binaries) -> Result<SlotSurvey
         let retained = column::<Option<i64>>(WHAT, row, 3)?.filter(|_| !is_invalidated);
         let slot = LogicalSlot {
             name: column(WHAT, row, 0)?,
-            database: column::<Option<RawText>>(WHAT, row, 1)?.map(|it| it.to_string()).unwrap_or_default(),
+            database: column::<Option<RawText>>(WHAT, row, 1)?.map_or_default(|it| it.to_string()),
             holder: column(WHAT, row, 2)?,
             // A standby's copy may be ahead of its replay.
             retained_bytes: retained.map(|bytes| u64::try_from(bytes).unwrap_or(0)),

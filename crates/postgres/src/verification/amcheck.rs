@@ -16,7 +16,7 @@ use crate::server::session::{ConnectError, Session, SqlError};
 /// A backend keeps about 13 kB for each relation that it has opened, so it checks only this many.
 const BATCH_RELATIONS: usize = 500;
 /// This timeout is only a last resort, because callers cancel a check as soon as it stalls.
-const STATEMENT_TIMEOUT: Duration = Duration::from_secs(7 * 24 * 3600);
+const STATEMENT_TIMEOUT: Duration = Duration::from_hours(168);
 
 /// Several sessions can do this at once, unlike `CREATE EXTENSION`. An existing installation may have any schema and
 /// version. Before PostgreSQL 17, no parameter keeps all of users' event triggers from firing.

@@ -56,7 +56,7 @@ impl Refusal {
 
     pub(super) fn message(&self) -> Vec<u8> {
         const AGAIN: Option<&str> = Some("Connect again.");
-        let reason = |why: &Option<String>| why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
+        let reason = |why: &Option<String>| why.as_ref().map_or_default(|why| format!(": {why}"));
         let mut out = Vec::new();
         let mut fatal = |sqlstate: &str, text: &str, hint: Option<&str>| {
             message::error(&mut out, Severity::Fatal, sqlstate, text, hint);

@@ -25,7 +25,7 @@ pub(crate) struct SetConfig([Argument<Vec<u8>>; 3]);
 
 /// With `is_bound`, the text's parameters come from a Bind, so [`Statement::bind`] can judge the call.
 pub(super) fn record(mut tokens: Lexer<'_>, is_bound: bool, found: &mut Statement) {
-    let arguments = [b',', b',', b')'].map(|end| read_argument(&mut tokens, end));
+    let arguments = (*b",,)").map(|end| read_argument(&mut tokens, end));
     let [name, _, is_local] = &arguments;
     let needs_parameters = [name, is_local].iter().any(|it| matches!(it, Argument::Parameter(_)));
     if is_bound && needs_parameters && found.usage.bound_settings.len() < MAX_BOUND {

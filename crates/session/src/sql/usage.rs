@@ -40,7 +40,7 @@ impl Key {
 #[expect(clippy::struct_excessive_bools, reason = "independent findings")]
 pub struct Usage {
     /// Sorted, and without repetitions.
-    pub(crate) mentions: SmallVec<[Key; 32]>,
+    pub(crate) mentions: SmallVec<Key, 32>,
     /// Those for which a statement has no field of its own.
     pub(crate) deeds: Deeds,
     /// The calls of `set_config` whose effect depends on the parameters of a Bind.

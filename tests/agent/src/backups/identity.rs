@@ -10,8 +10,8 @@ use tokio::io::{AsyncBufReadExt as _, AsyncRead, AsyncWrite, AsyncWriteExt as _,
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 use tokio_rustls::TlsAcceptor;
+use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _};
-use tokio_rustls::rustls::{ServerConfig, crypto::ring::default_provider};
 
 use super::fixture::{BackedUpCluster, PREFIX};
 use super::store::{ACCESS_KEY, KEY};
@@ -32,7 +32,7 @@ struct TokenServices {
 impl TokenServices {
     async fn start(cluster: &BackedUpCluster) -> anyhow::Result<Self> {
         let [certificate, key] = cluster.store.tls_files();
-        let tls = ServerConfig::builder_with_provider(Arc::new(default_provider()))
+        let tls = ServerConfig::builder_with_provider(pki::provider())
             .with_safe_default_protocol_versions()?
             .with_no_client_auth()
             .with_single_cert(

@@ -257,5 +257,5 @@ async fn wait_for_answer(member: &LocalMember, query: &'static str, wanted: &str
 
 async fn sql(member: &LocalMember, query: &'static str) -> Result<String> {
     let session = Session::open_database(&member.layout, "app", LONG_TIMEOUT).await?;
-    Ok(session.rows("run a statement", query, &[]).await?.first().map(|row| row.get(0)).unwrap_or_default())
+    Ok(session.rows("run a statement", query, &[]).await?.first().map_or_default(|row| row.get(0)))
 }

@@ -185,7 +185,7 @@ fn row(name: &str, samples: &[Vec<Sample>], by_throughput: bool) -> String {
         ratios[ratios.len() / 2],
         ratios[0],
         ratios[ratios.len() - 1],
-        cpu.get(3).map(|it| format!("{it:.1}")).unwrap_or_default(),
+        cpu.get(3).map_or_default(|it| format!("{it:.1}")),
         list(medians(|sample| sample.server)),
         list(medians(|sample| 1e6 / sample.elapsed)),
     )

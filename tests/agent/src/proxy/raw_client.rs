@@ -16,7 +16,7 @@ use tokio::io::{
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
-use tokio_rustls::rustls::{self, ClientConfig, RootCertStore};
+use tokio_rustls::rustls::{ClientConfig, RootCertStore};
 
 use crate::objects::CLUSTER;
 use crate::proxy::fixture::{PASSWORD, ProxiedCluster};
@@ -147,11 +147,10 @@ impl RawClient {
     ) -> Result<Self> {
         let mut roots = RootCertStore::empty();
         roots.add(pki::Bundle::from_pem(cluster.authority.certificate_pem())?.certificates()[0].clone())?;
-        let mut config =
-            ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(roots)
-                .with_no_client_auth();
+        let mut config = ClientConfig::builder_with_provider(pki::provider())
+            .with_safe_default_protocol_versions()?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
         config.alpn_protocols.extend(alpn.then(|| b"postgresql".to_vec()));
         let name =
             if to == cluster.direct()? { names::write_service(CLUSTER) } else { names::proxy(CLUSTER) };

@@ -49,7 +49,7 @@ impl OperatorLauncher {
     }
 
     pub(super) fn program_bytes(&self) -> u64 {
-        std::fs::metadata(&self.program).map(|it| it.len()).unwrap_or_default()
+        std::fs::metadata(&self.program).map_or_default(|it| it.len())
     }
 
     pub(super) fn start(&self) -> Result<MeasuredOperator> {

@@ -49,6 +49,10 @@ impl VerifyingConnector {
             roots.add(certificate).context("use the certificate authority")?;
         }
         anyhow::ensure!(!roots.is_empty(), "{} holds no certificate", file.display());
+        #[expect(
+            deprecated,
+            reason = "ring lacks post-quantum key exchange; deny.toml says why we keep to it"
+        )]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()

@@ -35,7 +35,7 @@ pub(crate) enum BackgroundLoad {
 
 const BACKLOG_DURATION: Duration = Duration::from_secs(120);
 /// Timeout for creating the data and starting the load. Only a hang takes this long.
-const START_TIMEOUT: Duration = Duration::from_secs(1200);
+const START_TIMEOUT: Duration = Duration::from_mins(20);
 /// The load's pod prints this text once the load has started. `pgbench` prints it every second.
 const READY_MARKER: &str = "progress:";
 
@@ -116,7 +116,7 @@ impl BackgroundLoad {
         let running = LoadPod { namespace: cluster.namespace.clone(), pod, behind: self == Self::Backlog };
         let pods = world.api::<Pod>(&running.namespace);
         let primary = pods.get(&victim.pod).await.context("look for the primary's image")?;
-        let containers = primary.spec.map(|spec| spec.containers).unwrap_or_default();
+        let containers = primary.spec.map_or_default(|spec| spec.containers);
         let image = containers.into_iter().find(|one| one.name == names::CONTAINER).and_then(|one| one.image);
         let node = world.node_besides(&[&victim.node]).await?;
         let manifest =

@@ -191,7 +191,7 @@ impl<S: Setting> System for Patroni<S> {
         let state = PatroniState::from_objects(objects, NAME);
         let primary = state.primary();
         let running = primary.is_some_and(|primary| primary.is_primary() && state.routed == primary.pod.ip);
-        let status = primary.map(|primary| primary.text.as_str()).unwrap_or_default();
+        let status = primary.map_or_default(|primary| primary.text.as_str());
         let (term, open) = self.terms.borrow_mut().count(state.serving(), running, status);
         let routed =
             state.members.iter().find(|member| member.pod.ip.is_some() && member.pod.ip == state.routed);

@@ -115,7 +115,7 @@ pub(crate) fn svg(line: &ResultLine) -> String {
         draw_marker(&mut body, axis.at(at), y, LEADING, (&format!("next epoch {at} ms"), TOP - 17.0));
     }
     let series = line.series();
-    let about = FaultSequence::named(&line.fault).map(FaultSequence::about).unwrap_or_default();
+    let about = FaultSequence::named(&line.fault).map_or_default(FaultSequence::about);
     let title = escaped(&format!("{}: {} ({})", table::system(&series), about, line.fault).replace('`', ""));
     let height = y + 46.0;
     format!(
@@ -152,7 +152,7 @@ fn draw_panel(
         let height = PANEL_HEIGHT * f64::from(*count) / f64::from(most);
         let _ = write!(path, "M{left:.1} {bottom:.1}V{:.1}H{right:.1}V{bottom:.1}Z", bottom - height);
     }
-    let gap = gap.map(|ms| format!(", longest gap {ms} ms")).unwrap_or_default();
+    let gap = gap.map_or_default(|ms| format!(", longest gap {ms} ms"));
     let _ = writeln!(
         out,
         "<path d=\"{path}\" fill=\"{WRITES}\"/>\n\

@@ -218,7 +218,7 @@ fn summarize(line: &ResultLine) -> String {
     let epoch =
         line.epoch_ms.map_or_else(|| "no later epoch".to_owned(), |ms| format!("epoch after {ms} ms"));
     let healed = line.healed_ms.map_or_else(|| "not healed".to_owned(), |ms| format!("healed after {ms} ms"));
-    let failure = line.failure.as_ref().map(|text| format!("  FAILED: {text}")).unwrap_or_default();
+    let failure = line.failure.as_ref().map_or_default(|text| format!("  FAILED: {text}"));
     format!("{:<22} {}, {epoch}, {healed}, lost {}{failure}", line.fault, gaps.join(", "), line.lost)
 }
 

@@ -36,7 +36,7 @@ pub(crate) async fn create(world: &E2eWorld) -> Result<String> {
 /// Changes the slice until the future is dropped. Ignores errors, because a fault may stop the API server.
 pub(crate) async fn keep_changing(world: &E2eWorld, namespace: &str) -> Infallible {
     let api: Api<EndpointSlice> = world.api(namespace);
-    for round in 1_u64.. {
+    for round in 1..=u64::MAX {
         let change = json!({"endpoints": endpoints(round)});
         let _ = tokio::time::timeout(CALL_TIMEOUT, merge_patch(&api, NAME, &change)).await;
         tokio::time::sleep(CHANGE_INTERVAL).await;

@@ -22,7 +22,7 @@ use crate::world::E2eWorld;
 /// A wait fails the run if what it sees has not changed for this long.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(300);
 /// This limit ends a wait that sees changes without end, such as a member that keeps restarting.
-const LONGEST_WAIT: Duration = Duration::from_secs(900);
+const LONGEST_WAIT: Duration = Duration::from_mins(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
 

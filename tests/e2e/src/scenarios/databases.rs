@@ -70,7 +70,7 @@ where
     objects.create(&PostParams::default(), object).await.with_context(|| format!("create {name}"))?;
     let ((), took) = wait::timed(&format!("{name} is in PostgreSQL"), READY_TIMEOUT, async || {
         let seen = objects.get(&name).await?;
-        let conditions = status(&seen).map(|status| status.conditions.clone()).unwrap_or_default();
+        let conditions = status(&seen).map_or_default(|status| status.conditions.clone());
         let ready = conditions.iter().any(|it| it.type_ == types::READY && it.status == "True");
         wait::when(ready, || format!("{conditions:?}"))
     })

@@ -189,7 +189,7 @@ impl LeaderChange {
 /// Waits until the cluster is whole, and its status shows both slots as ready on both standbys.
 async fn wait_until_protected(world: &E2eWorld, cluster: &Cluster) -> Result<ClusterSnapshot> {
     let problem = |seen: &ClusterSnapshot| {
-        let slots = seen.cluster.as_ref().map(PostgresCluster::logical_slots).unwrap_or_default();
+        let slots = seen.cluster.as_ref().map_or_default(PostgresCluster::logical_slots);
         let condition = seen.condition(types::LOGICAL_SLOTS_PROTECTED);
         let are_ready = slots.iter().map(|slot| slot.name.as_str()).eq(SLOTS)
             && slots.iter().all(|slot| {

@@ -104,7 +104,7 @@ impl Backend {
                 vec![row([value(1)])]
             }
             Internal::Ticket => {
-                let xid = self.xid(store).map(|xid| xid.to_string()).unwrap_or_default();
+                let xid = self.xid(store).map_or_default(|xid| xid.to_string());
                 let position = format!("0/{:X}", store.log.end());
                 self.ticket_lacks_id = xid.is_empty();
                 if store.logs_late {

@@ -1,8 +1,6 @@
 //! Runs the real `Session` against real servers: they must answer as the simulator's model does, and the
 //! proxy's own queries must work on them. `cargo xtask test postgres` runs this.
 
-#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
-
 mod relay;
 mod server;
 mod traps;

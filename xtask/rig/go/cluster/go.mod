@@ -1,6 +1,6 @@
 module rig.test/cluster
 
-go 1.26.3
+go 1.27.0
 
 godebug default=go1.26
 

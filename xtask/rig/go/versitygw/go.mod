@@ -1,6 +1,6 @@
 module rig.test/versitygw
 
-go 1.25.0
+go 1.27.0
 
 tool github.com/versity/versitygw/cmd/versitygw
 

@@ -15,13 +15,13 @@ use crate::acts::bootstrap::init_attempt::InitAttempt;
 use crate::acts::context::Context;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
-const STALL_TIMEOUT: Duration = Duration::from_secs(900);
+const STALL_TIMEOUT: Duration = Duration::from_mins(15);
 const MAX_QUOTED_CHARS: usize = 200;
 
 /// Runs the checks in order. Aborts if another member has initialised the cluster or the spec asks for
 /// other data or checks.
 pub(super) async fn run_checks(context: &Context, attempt: &InitAttempt) -> anyhow::Result<()> {
-    let checks = attempt.settings.restore.as_ref().map(|restore| &restore.checks[..]).unwrap_or_default();
+    let checks = attempt.settings.restore.as_ref().map_or_default(|restore| &restore.checks[..]);
     if checks.is_empty() {
         return Ok(());
     }

@@ -24,7 +24,7 @@ use crate::protocol_state::record::KnownRecord;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 /// This timeout is long because a statement may be waiting for data from another server.
-const STALL_TIMEOUT: Duration = Duration::from_secs(900);
+const STALL_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// Reads the SQL files, and fails if any is missing or invalid. Call this before creating the data directory.
 pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {

@@ -24,7 +24,7 @@ const REFUSAL_INTERVAL: Duration = Duration::from_secs(5);
 /// The time between surveys while a user may be rebuilding indexes, or after a failure.
 const SHORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The image cannot change while the agent runs, but another collation can come into use.
-const LONG_INTERVAL: Duration = Duration::from_secs(900);
+const LONG_INTERVAL: Duration = Duration::from_mins(15);
 
 pub(crate) async fn monitor_collations(context: Arc<Context>) {
     loop {

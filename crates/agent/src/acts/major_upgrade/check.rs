@@ -201,7 +201,7 @@ async fn report_obstacles(
     trial: Option<&LastTrial>,
     is_new: bool,
 ) -> bool {
-    let mut found = trial.map(|trial| trial.obstacles.clone()).unwrap_or_default();
+    let mut found = trial.map_or_default(|trial| trial.obstacles.clone());
     let is_up_to_date = is_new || found.is_empty();
     found.extend(obstacles::of_replication(context).await);
     found.extend(backups::major_upgrade::obstacles(&context.backups, wanted.may_begin).await);

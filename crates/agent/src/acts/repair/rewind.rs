@@ -30,7 +30,7 @@ use crate::server::planted_history::remove_planted_history;
 
 /// How long `pg_rewind` may go without progress, for example while the source server lists its files. The
 /// timeout is long, because a member whose `pg_rewind` was killed needs a new clone.
-const STALL_TIMEOUT: Duration = Duration::from_secs(900);
+const STALL_TIMEOUT: Duration = Duration::from_mins(15);
 
 pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");

@@ -73,7 +73,7 @@ impl Feeder {
             Some(open) => open,
             None => open.insert(open_spool(context).await?),
         };
-        let history = context.protocol.last_known_record().map(|record| record.history).unwrap_or_default();
+        let history = context.protocol.last_known_record().map_or_default(|record| record.history);
         let timelines: Vec<_> = history.iter().map(|entry| entry.timeline).collect();
         // Read this before the files, so that nothing can arrive unnoticed in between.
         let is_receiving = context.shadow.state().receiving.is_some();

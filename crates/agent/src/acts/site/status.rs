@@ -180,7 +180,7 @@ fn compare(active: &SiteReport, standby: &SiteReport, feed_error: Option<&str>) 
 fn compare_positions(active: &SiteReport, standby: &SiteReport, feed_error: Option<&str>) -> SiteFinding {
     let writer = &active.standing.site;
     let reader = &standby.standing.site;
-    let cause = feed_error.map(|error| format!("; {error}")).unwrap_or_default();
+    let cause = feed_error.map_or_default(|error| format!("; {error}"));
     let replayed = standby.position.filter(|_| active.standing.tenure == standby.standing.tenure);
     let (state, message) = match (replayed, active.due) {
         (None, _) => (

@@ -47,10 +47,10 @@ async fn supervise_tasks(context: Arc<Context>) {
         let wanted = SiteConfig::of(&changes.borrow_and_update()).map(Arc::new);
         // A listing of other stores or of another group must not count as an answer of the new ones.
         context.site.update(|facts| {
-            facts.group = wanted.as_deref().map(Group::new).unwrap_or_default();
+            facts.group = wanted.as_deref().map_or_default(Group::new);
             facts.feed = Feed::Idle;
         });
-        let mut tasks = wanted.as_ref().map(|config| spawn_tasks(&context, config)).unwrap_or_default();
+        let mut tasks = wanted.as_ref().map_or_default(|config| spawn_tasks(&context, config));
         if changes.wait_for(|config| SiteConfig::of(config).as_ref() != wanted.as_deref()).await.is_err() {
             return;
         }

@@ -27,7 +27,7 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
         departure: wanted.site_removal.as_ref().and_then(|it| departure(it, &facts.group, record?)),
         is_supported: wanted.oldest_agent.supports(Capability::Sites),
         request: wanted.site_order.map(request_of),
-        group: record.filter(|_| is_same_group).map(|record| facts.group.view(record)).unwrap_or_default(),
+        group: record.filter(|_| is_same_group).map_or_default(|record| facts.group.view(record)),
         skips_wait: matches!(wanted.site_order, Some(SiteOrder::Promote { skip_wait: true, .. })),
         catch_up: promotion::view(context, &facts),
         staging: facts.staged.view(),

@@ -154,7 +154,7 @@ mod tests {
             };
             Directory {
                 uid: line.split(' ').next().unwrap().to_owned(),
-                name: Some(name).filter(|_| !line.contains("unnamed")),
+                name: (!line.contains("unnamed")).then_some(name),
                 last_backup: value("day=").map(|day| format!("2026120{day}-010000F")),
                 last_segment: Some(if line.contains("ran-on") { "6" } else { "5" }.to_owned()),
             }

@@ -21,7 +21,7 @@ use crate::backups::repository;
 /// The first check waits for this long, so that it does not compete with the end of a failover.
 const FIRST_DELAY: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_secs(300);
-const INTERVAL: Duration = Duration::from_secs(24 * 3600);
+const INTERVAL: Duration = Duration::from_hours(24);
 
 /// How far back a check goes.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -261,7 +261,7 @@ impl AgentMetrics {
         archive_lag: impl Fn(&str) -> Option<std::time::Duration>,
     ) {
         let BackupGauges { finished, duration, size, archived, lag, shown } = &self.backup;
-        let repositories = backups.map(|status| &status.repositories[..]).unwrap_or_default();
+        let repositories = backups.map_or_default(|status| &status.repositories[..]);
         let names = || repositories.iter().map(|repository| &repository.name);
         let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
         if !names().eq(&*shown) {

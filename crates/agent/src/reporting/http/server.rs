@@ -33,10 +33,7 @@ fn router(status: StatusHandle, statistics: StatisticsHandle) -> Router {
         .route(
             "/metrics",
             get(|State(status), RawQuery(query)| {
-                metrics(
-                    status,
-                    Some(statistics).filter(|_| query.as_deref() != Some(ports::ONLY_AGENT_METRICS)),
-                )
+                metrics(status, (query.as_deref() != Some(ports::ONLY_AGENT_METRICS)).then_some(statistics))
             }),
         )
         .with_state(status)

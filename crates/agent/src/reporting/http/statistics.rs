@@ -41,7 +41,7 @@ impl StatisticsHandle {
             self.wanted.notify_one();
             let _ = tokio::time::timeout(SCRAPE_TIMEOUT, self.readings.changed()).await;
         }
-        newer_than(&self.readings.borrow(), MAX_AGE).map(|(_, text)| text).unwrap_or_default()
+        newer_than(&self.readings.borrow(), MAX_AGE).map_or_default(|(_, text)| text)
     }
 }
 

@@ -152,11 +152,11 @@ fn without_the_api_server_a_leader_leads_on_while_everybody_confirms_it() {
 
 #[test]
 fn l4_a_silent_passive_peer_is_not_asked_unless_the_settings_call_it_electable() {
-    let stops_with = |passive, is_electable| {
+    let stops_with = |passive, is_electable: bool| {
         stops_after(30, |_, view| {
             hear(view, Announcement { passive, ..sent_by(3) });
             peer_mut(view, 3).confirmed_at = None;
-            view.settings.electable.extend(Some(id(3).name).filter(|_| is_electable));
+            view.settings.electable.extend(is_electable.then_some(id(3).name));
         })
     };
     assert_eq!(stops_with(true, false), None);

@@ -43,8 +43,8 @@ fn an_unresponsive_standby_is_not_stopped() {
 
 #[test]
 fn a_leader_that_stopped_to_start_with_new_parameters_goes_on_at_once_and_releases_nothing() {
-    let stopped = |clean| {
-        let end = Some(at(1, 100)).filter(|_| clean);
+    let stopped = |clean: bool| {
+        let end = clean.then_some(at(1, 100));
         Postgres::Stopped(Stopped { timeline: Timeline(1), was_standby: false, clean, end })
     };
     let decision = first_decision(&view(0, record(), stopped(true)));

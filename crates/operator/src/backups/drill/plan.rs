@@ -22,7 +22,7 @@ use crate::dereference::facts::{pod_phase, scheduling_failure};
 /// not fail at once, because the object store may be down only briefly.
 const FAILURE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long the drill's pod may take to start. A node or a volume may have to be provisioned first.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(900);
+const STARTUP_TIMEOUT: Duration = Duration::from_mins(15);
 /// A drill whose container has been restarted this often counts as failing.
 const MAX_RESTARTS: i32 = 3;
 
@@ -133,7 +133,7 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
         return DrillState::Running;
     }
     let unscheduled = pod.and_then(|pod| scheduling_failure(pod)?.message.as_ref());
-    let why = unscheduled.map(|why| format!(": {why}")).unwrap_or_default();
+    let why = unscheduled.map_or_default(|why| format!(": {why}"));
     DrillState::blocked(format!("the pod of the temporary cluster does not run{why}"))
 }
 
@@ -227,7 +227,7 @@ mod tests {
         assert!(!begins(&begun, "27T04:02") && !begins(&begun, "30T12:00"), "it began in time");
         assert!(begins(&last("2026-12-06T04:01:00Z"), "28T12:00"));
         let wait = next(&cluster(&begun), false, at("31T04:00"));
-        assert_eq!(wait, DrillStep::Wait(Some(Duration::from_secs(3 * 24 * 3600))));
+        assert_eq!(wait, DrillStep::Wait(Some(Duration::from_hours(72))));
         let mut without = cluster(&Value::Null);
         without.status.as_mut().unwrap().backup.as_mut().unwrap().repositories[0].last_backup = None;
         assert_eq!(
@@ -329,7 +329,7 @@ mod tests {
         assert!(advance_at("29T05:01", fails()).running.is_some());
         let last = advance_at("29T05:03", fails()).last.unwrap();
         assert_eq!((last.passed, last.error.as_deref()), (false, Some("no bucket")));
-        assert_eq!(last.duration.as_std(), Duration::from_secs((49 * 60 + 3) * 60));
+        assert_eq!(last.duration.as_std(), Duration::from_mins(2943));
     }
 
     #[test]

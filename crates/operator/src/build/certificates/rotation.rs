@@ -108,7 +108,7 @@ pub(super) fn rotate(
     // In a Secret that a user has restored, `CURRENT` and `NEXT` may be equal. Then there is no successor.
     let next = next.filter(|next| next.fingerprint() != current.fingerprint());
     let published = published_bundle(existing);
-    let trusts = published.as_ref().map(Bundle::authorities).unwrap_or_default();
+    let trusts = published.as_ref().map_or_default(Bundle::authorities);
     // A member is *silent* if it has not acknowledged the bundle. The rotation skips the silent members that
     // are listed in the annotation `rotate-ca-without`. They read the current Secrets when they return.
     let silent = silent_members(existing, members);

@@ -109,7 +109,7 @@ fn roll_out(facts: &ClusterFacts, pool: &PoolFacts, targets: &Targets) -> Option
     if let Some(other) =
         stopping.map(|(pod, _)| (*pod).clone()).or(pool.wanted_pods().into_iter().find(is_coming))
     {
-        let why = facts.obstacle(&other).map(|obstacle| format!(": {}", obstacle.why())).unwrap_or_default();
+        let why = facts.obstacle(&other).map_or_default(|obstacle| format!(": {}", obstacle.why()));
         return wait(format!("{other} is not ready{why}"));
     }
     delete(pod, member)

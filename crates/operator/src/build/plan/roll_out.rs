@@ -96,7 +96,7 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
             Some(member) if !member.ready => "is not ready",
             Some(_) => continue,
         };
-        let why = facts.obstacle(pod).map(|obstacle| format!(": {}", obstacle.why())).unwrap_or_default();
+        let why = facts.obstacle(pod).map_or_default(|obstacle| format!(": {}", obstacle.why()));
         return RollOutStep::Wait(format!("{pod} {state}{why}"));
     }
     // Side-cars do not affect the quorum, so they hold up only a template that has not worked yet.
@@ -137,7 +137,7 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
 fn replace(facts: &ClusterFacts, pod: &String, may_stop: bool) -> RollOutStep {
     let delete = may_stop.then(|| PodDeletion {
         pod: pod.clone(),
-        uid: facts.members.get(pod).map(|member| member.uid.clone()).unwrap_or_default(),
+        uid: facts.members.get(pod).map_or_default(|member| member.uid.clone()),
         why: "its template changed".to_owned(),
     });
     RollOutStep::Replace { pod: pod.clone(), delete }

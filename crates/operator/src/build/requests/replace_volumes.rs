@@ -141,7 +141,7 @@ fn judge<'a>(
     for volume in &intact {
         check_refusals(observed, cluster, volume)?;
     }
-    let renewed = selection.map(|it| renewed_members(observed, it)).unwrap_or_default();
+    let renewed = selection.map_or_default(|it| renewed_members(observed, it));
     check_sizes(observed, &intact, !renewed.is_empty())?;
     for pod in renewed.iter().chain(&facts.wanted_electable()) {
         check_ready(facts, pod, renewed.contains(pod))?;

@@ -66,6 +66,5 @@ pub(super) fn verdict(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> 
 /// What a user must know although the promotion has succeeded.
 pub(crate) fn warnings(observed: &ObservedCluster) -> Vec<String> {
     FinishedPromotion::find(observed)
-        .map(|it| it.reported.warnings_after_promotion(it.epoch, it.backup.as_ref()))
-        .unwrap_or_default()
+        .map_or_default(|it| it.reported.warnings_after_promotion(it.epoch, it.backup.as_ref()))
 }

@@ -3,7 +3,7 @@
 use crate::common::{validated, with_spec};
 
 fn refusal(spec: &str) -> String {
-    validated(&with_spec(spec)).err().map(|refusal| refusal.to_string()).unwrap_or_default()
+    validated(&with_spec(spec)).err().map_or_default(|refusal| refusal.to_string())
 }
 
 #[test]

@@ -115,7 +115,7 @@ async fn changed_although_refused(mut it: Model, pod: &'static str) -> Vec<Strin
         _ => (200, request.body().clone()),
     });
     let refusal = Box::pin(find_refusal(&calls, &observed.objects, &desired.members)).await.unwrap();
-    let members = desired.members_after_refusal(&observed, &refusal.map(|it| it.pools).unwrap_or_default());
+    let members = desired.members_after_refusal(&observed, &refusal.map_or_default(|it| it.pools));
     let named = members.pools.into_iter().map(|(id, pool)| (id, pool.stateful_set));
     let sets = [(PoolId::Default, members.stateful_set)].into_iter().chain(named);
     sets.filter(|(id, set)| it.objects.stateful_set_of(id).unwrap().spec.template != set.spec.template)

@@ -70,13 +70,13 @@ impl Fixture {
         times.map(|seconds| {
             let plan = self.plan_at(seconds);
             assert_eq!(plan.delete_claim, None);
-            plan.delete.map(|it| it.uid).unwrap_or_default()
+            plan.delete.map_or_default(|it| it.uid)
         })
     }
 
     fn condition(&mut self, type_: &str) -> String {
         let found = self.status().conditions.iter().find(|it| it.type_ == type_);
-        found.map(|it| format!("{} {} {}", it.status, it.reason, it.message)).unwrap_or_default()
+        found.map_or_default(|it| format!("{} {} {}", it.status, it.reason, it.message))
     }
 }
 

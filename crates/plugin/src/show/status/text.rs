@@ -30,7 +30,7 @@ pub(super) fn of_one(overview: &Overview) -> String {
         }
     }
     let failover = overview.last_failover.as_ref().map_or("none".to_owned(), |last| {
-        let duration = last.duration_ms.map(|millis| format!(", {millis} ms")).unwrap_or_default();
+        let duration = last.duration_ms.map_or_default(|millis| format!(", {millis} ms"));
         let lost = match last.lost_bytes {
             Some(0) => String::new(),
             Some(lost) => format!(", {} of WAL lost", bytes(lost.unsigned_abs())),

@@ -194,7 +194,7 @@ impl Installer<'_> {
             }
         };
         let schema_clause = schema.map(quote_identifier).transpose()?;
-        let schema_clause = schema_clause.map(|schema| format!(" SCHEMA {schema}")).unwrap_or_default();
+        let schema_clause = schema_clause.map_or_default(|schema| format!(" SCHEMA {schema}"));
         let (name, version) = (quote_identifier(needed.name)?, quote_literal(&needed.package.version)?);
         let make = format!("CREATE EXTENSION IF NOT EXISTS {name}{schema_clause} VERSION {version}");
         if as_owner { as_role(self.owner, &make) } else { Ok(make) }

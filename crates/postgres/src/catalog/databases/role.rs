@@ -182,7 +182,7 @@ pub(super) async fn update_rights(
     entry.admin_of.clone_from(&role.options.admin_of);
     entry.parameters.clone_from(parameters);
     // Under an older operator, the registry keeps the format of that release.
-    entry.group_oids = role.claim.generation.map(|_| group_oids).unwrap_or_default();
+    entry.group_oids = role.claim.generation.map_or_default(|_| group_oids);
     Ok(())
 }
 
@@ -267,7 +267,7 @@ fn take_over_role(
     // A resource that has the role's password already gains no rights by getting the role back.
     let has_password = role.password.as_ref().is_some_and(|ours| stored.as_ref() == Some(&ours.verifier));
     // A wide right that a resource has given is no obstacle in the cluster's namespace, and always one elsewhere.
-    let recorded = earlier.map(given_wide_rights).unwrap_or_default();
+    let recorded = earlier.map_or_default(given_wide_rights);
     let given: [bool; 3] = std::array::from_fn(|index| existing.wide_rights[index] && recorded[index]);
     let [replication, createrole, bypassrls] = given;
     let is_privileged = existing.privileged || existing.wide_rights != given;
@@ -279,16 +279,16 @@ fn take_over_role(
     Ok(RegistryEntry {
         login: Some(existing.login),
         password: salt.filter(|salt| earlier.is_some_and(|earlier| earlier.password.as_ref() == Some(salt))),
-        member_of: earlier.map(|earlier| earlier.member_of.clone()).unwrap_or_default(),
-        admin_of: earlier.map(|earlier| earlier.admin_of.clone()).unwrap_or_default(),
-        group_oids: earlier.map(|earlier| earlier.group_oids.clone()).unwrap_or_default(),
+        member_of: earlier.map_or_default(|earlier| earlier.member_of.clone()),
+        admin_of: earlier.map_or_default(|earlier| earlier.admin_of.clone()),
+        group_oids: earlier.map_or_default(|earlier| earlier.group_oids.clone()),
         createdb: earlier.is_some_and(|earlier| earlier.createdb),
         replication,
         createrole,
         bypassrls,
         noinherit: earlier.is_some_and(|earlier| earlier.noinherit),
         connection_limit: earlier.and_then(|earlier| earlier.connection_limit),
-        parameters: earlier.map(|earlier| earlier.parameters.clone()).unwrap_or_default(),
+        parameters: earlier.map_or_default(|earlier| earlier.parameters.clone()),
         ..RegistryEntry::new(ObjectKind::Role, &role.name, Some(existing.oid))
     })
 }

@@ -31,7 +31,7 @@ pub(super) fn children(parent: u32) -> Vec<i32> {
     for entry in std::fs::read_dir("/proc").unwrap().flatten() {
         let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse().ok()) else { continue };
         let Ok(stat) = std::fs::read_to_string(entry.path().join("stat")) else { continue };
-        let rest = stat.rsplit_once(')').map(|(_, r)| r.to_owned()).unwrap_or_default();
+        let rest = stat.rsplit_once(')').map_or_default(|(_, r)| r.to_owned());
         if rest.split_whitespace().nth(1) == Some(parent.to_string().as_str()) {
             found.push(pid);
         }

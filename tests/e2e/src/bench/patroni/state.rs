@@ -182,7 +182,7 @@ impl fmt::Display for PatroniState {
                 pod.role.as_deref().unwrap_or("-"),
                 pod.node.as_deref().unwrap_or("-"),
                 if pod.ready { "ready" } else { "not ready" },
-                pod.waiting.as_deref().map(|text| format!(" {text}")).unwrap_or_default(),
+                pod.waiting.as_deref().map_or_default(|text| format!(" {text}")),
                 pod.restarts,
                 member.field("state").unwrap_or("-"),
                 member.field("role").unwrap_or("-"),

@@ -20,7 +20,7 @@ use crate::wait;
 use crate::world::{E2eWorld, now};
 
 /// The status moves the end of the window every five minutes, and a segment is archived after one.
-const MAX_WINDOW_AGE: Duration = Duration::from_secs(7 * 60);
+const MAX_WINDOW_AGE: Duration = Duration::from_mins(7);
 /// The message comes first, because PostgreSQL does not switch an empty segment.
 const SWITCH_WAL: &str =
     "SELECT pg_logical_emit_message(false, 'life', ''); SELECT pg_walfile_name(pg_switch_wal())";

@@ -9,7 +9,7 @@ use anyhow::{Result, bail, ensure};
 use crate::life::handle::PATIENCE;
 
 /// Ends a wait whose steps are always new, as when pods are replaced without end.
-const MAX_TOTAL: Duration = Duration::from_secs(1500);
+const MAX_TOTAL: Duration = Duration::from_mins(25);
 const CHECK_TIMEOUT: Duration = Duration::from_secs(60);
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const MIN_PAUSE: Duration = Duration::from_millis(300);

@@ -141,7 +141,7 @@ async fn unready_declaration(world: &E2eWorld, cluster: &Cluster) -> Result<Opti
     let roles = roles.into_iter().map(|role| (role.name_any(), role.status));
     let databases = databases.into_iter().map(|database| (database.name_any(), database.status));
     Ok(roles.chain(databases).find_map(|(name, status)| {
-        let conditions = status.map(|status| status.conditions).unwrap_or_default();
+        let conditions = status.map_or_default(|status| status.conditions);
         let is_ready = conditions.iter().any(|it| it.type_ == types::READY && it.status == "True");
         (!is_ready).then(|| format!("the role or database {name} is not ready: {conditions:?}"))
     }))

@@ -74,7 +74,7 @@ async fn rotate_authority(life: &Life<'_>) -> Result<Effect> {
         if seen.cluster.as_ref().and_then(RotateCa::of).as_ref() != Some(&request) {
             cluster.patch(life.world, &request.patch()).await?;
         }
-        Ok(Err(seen.condition(types::CERTIFICATES_VALID).map(|it| it.message.clone()).unwrap_or_default()))
+        Ok(Err(seen.condition(types::CERTIFICATES_VALID).map_or_default(|it| it.message.clone())))
     })
     .await?;
     life.reach_milestone();

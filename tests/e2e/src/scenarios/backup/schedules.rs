@@ -29,7 +29,7 @@ pub(crate) async fn scheduled(world: &E2eWorld) -> Result<()> {
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": {"backup": spec}})).await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let first = wait_for_backup(world, &cluster).await?.repositories.remove(0).last_backup;
-    let first = first.map(|backup| backup.name).unwrap_or_default();
+    let first = first.map_or_default(|backup| backup.name);
     let objects = world.api::<PostgresBackup>(&namespace);
     let names = async || {
         let all = objects.list(&ListParams::default()).await?.items;

@@ -20,7 +20,7 @@ use crate::world::E2eWorld;
 const FROM: i32 = 15;
 const TO: i32 = 17;
 const TARGET_SURCHARGE: Duration = Duration::from_secs(10);
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(1200);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(20);
 const ROWS_PER_MEGABYTE: u32 = 512;
 
 /// Runs in the old image. Without `llvmjit.so`, the server does without JIT and its libraries.

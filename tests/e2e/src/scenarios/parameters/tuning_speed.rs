@@ -10,7 +10,7 @@ use crate::faults::exec_within;
 use crate::world::E2eWorld;
 
 const SIDES: [&str; 2] = ["none", "auto"];
-const COMMAND_TIMEOUT: Duration = Duration::from_secs(1800);
+const COMMAND_TIMEOUT: Duration = Duration::from_mins(30);
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
@@ -65,7 +65,7 @@ pub(crate) async fn measure(world: &E2eWorld, arguments: &Arguments) -> Result<(
                     .lines()
                     .find_map(|line| line.strip_prefix("tps = ")?.split(' ').next()?.parse::<f64>().ok());
                 rates[side]
-                    .extend(Some(rate.with_context(|| format!("no rate in {report}"))?).filter(|_| pair > 0));
+                    .extend((pair > 0).then_some(rate.with_context(|| format!("no rate in {report}"))?));
             }
         }
         let shares = rates[0].iter().zip(&rates[1]).map(|(none, auto)| 100.0 * auto / none).collect();

@@ -132,7 +132,7 @@ async fn start_with_newest_spec(context: &Context, binaries: &Binaries) -> anyho
             anyhow::Ok(InitAttempt { settings, sql, hba_secret: context.cluster_config.get().hba_secret })
         };
         let started = Box::pin(starting).await;
-        let obstacles = started.as_ref().err().map(report::describe_failure).unwrap_or_default();
+        let obstacles = started.as_ref().err().map_or_default(report::describe_failure);
         context.memory.import.send_modify(|status| status.obstacles = obstacles);
         if started.is_ok() {
             return started;

@@ -75,7 +75,7 @@ impl TakeoverChecks {
             status.role_salts.clone_from(&self.role_salts);
             self.outlook(true).warnings
         } else {
-            partner.map(|it| it.outlook.warnings.clone()).unwrap_or_default()
+            partner.map_or_default(|it| it.outlook.warnings.clone())
         };
         warnings.extend(partner.and_then(find_departure));
         warnings.append(&mut status.warnings);

@@ -15,7 +15,7 @@ use crate::acts::site::archive::surveys::Surveys;
 /// After this many failures without progress, a backup holds up no promotion and costs no member its copy.
 const MAX_ATTEMPTS: u32 = 2;
 /// Outside a promotion, such a backup is tried again after this time.
-const FAILURE_LIFETIME: Duration = Duration::from_secs(900);
+const FAILURE_LIFETIME: Duration = Duration::from_mins(15);
 
 /// Where the WAL of a whole copy ends.
 #[derive(Debug, Clone, PartialEq)]

@@ -134,7 +134,7 @@ pub(super) async fn revoke_beyond(
         let revoker = Revoker { session, owner: owner.as_deref(), team_roles, role: &role };
         let held = if is_edited { granted_schemas.present_names(&role, &granted) } else { granted.clone() };
         let wanted = staying.get(&role);
-        let schemas = wanted.map(|(_, schemas)| schemas & &held).unwrap_or_default();
+        let schemas = wanted.map_or_default(|(_, schemas)| schemas & &held);
         let ended = if is_edited { granted } else { &granted - &schemas };
         // A restore from a dump may have put the rights on a new schema of the old name.
         let both_names = &granted_schemas.present_names(&role, &ended) | &ended;

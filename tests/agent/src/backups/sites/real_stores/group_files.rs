@@ -42,7 +42,7 @@ impl PlantedFolder {
 
     /// Leaves what a cluster leaves that was deleted a day ago.
     pub(super) fn abandon(&self) -> Result<()> {
-        let day = Duration::from_secs(24 * 3600);
+        let day = Duration::from_hours(24);
         fs::create_dir_all(self.root.join("backup/postgres"))?;
         fs::write(self.root.join("backup/postgres/backup.info"), "unused")?;
         self.write("status", &self.report_of_age(day), SystemTime::now() - day)

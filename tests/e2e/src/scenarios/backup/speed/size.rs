@@ -14,7 +14,7 @@ use crate::steps::peak_of_agent_kib;
 use crate::world::{E2eWorld, kib_to_mib};
 
 /// Only work that hangs takes this long.
-const COPY_TIMEOUT: Duration = Duration::from_secs(1800);
+const COPY_TIMEOUT: Duration = Duration::from_mins(30);
 
 pub(super) async fn measure(world: &E2eWorld, sizes: &[u32]) -> Result<()> {
     let mut rows = Vec::new();
