@@ -16,7 +16,9 @@ pub(crate) async fn is_encrypted(way: &str) -> Result<bool> {
     for certificate in CertificateDer::pem_file_iter(file("ca.crt")?)? {
         roots.add(certificate?)?;
     }
-    let tls = ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+    #[expect(deprecated, reason = "ring lacks post-quantum key exchange, but sqlx uses it here too")]
+    let tls = ClientConfig::builder_with_provider(rustls::crypto::ring::default_provider().into());
+    let tls = tls.with_safe_default_protocol_versions()?.with_root_certificates(roots).with_no_client_auth();
     let tls = MakeRustlsConnect::new(tls);
     let (client, connection) = if way == "uri" {
         tokio_postgres::connect(&read("uri")?, tls).await?
