@@ -19,7 +19,9 @@ use serde_json::{Value, json};
 use super::{HANG_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT};
 
 /// Replaces the agent tests' PostgreSQL parameters, to allow enough clients and avoid frequent checkpoints.
-const PARAMETERS: [(&str, &str); 7] = [
+const PARAMETERS: [(&str, &str); 8] = [
+    // The default follows the free space of the host's disk, which differs from one start to the next.
+    ("max_slot_wal_keep_size", "8GB"),
     ("shared_buffers", "256MB"),
     ("max_connections", "100"),
     ("max_worker_processes", "8"),

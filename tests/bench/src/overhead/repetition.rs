@@ -4,10 +4,10 @@
 //! runs pgbench on the two primaries in turns, then measures the idle agents and supervisors.
 
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use agent_tests::scratch::Scratch;
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use jiff::Timestamp;
 use postgres::{Binaries, Layout, Session};
 use serde::{Deserialize, Serialize};
@@ -16,7 +16,7 @@ use super::bare::BarePair;
 use super::idle::{self, IdleUsage};
 use super::load::{LoadResult, LoadSamples, Pgbench, SLICE};
 use super::pair::AgentPair;
-use super::{HANG_TIMEOUT, StorageKind, settings};
+use super::{HANG_TIMEOUT, POLL_INTERVAL, QUERY_TIMEOUT, StorageKind, settings};
 
 const PAUSE_BEFORE_IDLE: Duration = Duration::from_secs(5);
 
@@ -99,7 +99,12 @@ impl OverheadBench {
         let primary = pair.start().await?.name.clone();
         let bench = Self { bare, pair, primary, load, settings, clients, _root: root };
         let (with, without) = (bench.pair.member(&bench.primary)?, bench.bare.primary());
-        settings::ensure_equal(&settings::read(&with.layout).await?, &settings::read(without).await?)?;
+        // An agent sets a primary's replication timeouts only after it has opened the gate.
+        let (begun, wanted) = (Instant::now(), settings::read(without).await?);
+        while let Err(error) = settings::ensure_equal(&settings::read(&with.layout).await?, &wanted) {
+            ensure!(begun.elapsed() < QUERY_TIMEOUT, error);
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
         bench.preallocate_wal().await?;
         Ok(bench)
     }

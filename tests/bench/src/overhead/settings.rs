@@ -8,8 +8,8 @@ use postgres::{Layout, Session};
 use super::QUERY_TIMEOUT;
 
 /// Settings that may differ between the compared primaries: paths, addresses, the replication source, and the
-/// commit guard, whose cost is part of the overhead.
-const MAY_DIFFER: [&str; 10] = [
+/// commit guard and the log collector, whose cost is part of the overhead.
+const MAY_DIFFER: [&str; 16] = [
     "data_directory",
     "config_file",
     "hba_file",
@@ -20,6 +20,12 @@ const MAY_DIFFER: [&str; 10] = [
     "primary_conninfo",
     "primary_slot_name",
     "shared_preload_libraries",
+    "logging_collector",
+    "log_destination",
+    "log_directory",
+    "log_filename",
+    "log_rotation_age",
+    "log_rotation_size",
 ];
 
 pub(super) async fn read(layout: &Layout) -> Result<BTreeMap<String, String>> {
