@@ -69,6 +69,10 @@ pub struct Memory {
     /// only on the old standbys. So the old electorates stay in the record until enough of the new standbys
     /// have flushed up to this position (I8).
     pub(crate) names_in_force: Option<(Names, Option<Lsn>)>,
+    /// When a change of the primary's `synchronous_standby_names` became due, until it has settled.
+    pub(crate) changes_names_since: Option<Instant>,
+    /// When that change counts as settled. `None` while it is not in effect.
+    pub(crate) names_settle_at: Option<Instant>,
     /// Whether the gate has been seen open since PostgreSQL last became a primary.
     pub(crate) gate_opened: bool,
     /// This agent has made PostgreSQL a primary, and has not ordered its gate to open since.

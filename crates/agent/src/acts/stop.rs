@@ -180,10 +180,17 @@ async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
     let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
     Box::pin(logical_slots::prepare_stop(context, &session)).await;
     let facts = context.server.facts.get();
-    let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
-    if let Err(error) = archiver::suspend(&context.server.layout, &session, &settings, ARCHIVER_TIMEOUT).await
-    {
-        tracing::info!(error = telemetry::report(&error), "archiving could not be paused before the stop");
+    // Unknown names would be written as the placeholder, and then no commit could end.
+    if facts.names != Names::Unknown || in_recovery(&session).await? {
+        let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
+        if let Err(error) =
+            archiver::suspend(&context.server.layout, &session, &settings, ARCHIVER_TIMEOUT).await
+        {
+            tracing::info!(
+                error = telemetry::report(&error),
+                "archiving could not be paused before the stop"
+            );
+        }
     }
     let began = clock::now();
     while clock::now().since(began) < RECONNECT_TIMEOUT

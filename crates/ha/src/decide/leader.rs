@@ -9,6 +9,7 @@
 //! In a steady state in quorum mode, the leader writes nothing to the API server (L2).
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use super::site;
 use crate::action::{Purpose, RouteAction, ServerAction};
@@ -28,6 +29,10 @@ use super::{
 
 /// With this many electorates or more, the leader reports [`Reason::ManyElectorates`] (§2).
 const MANY_ELECTORATES: usize = 8;
+/// How long a change of the standby names may put a planned stop off.
+const NAMES_PATIENCE: Duration = Duration::from_secs(5);
+/// How long after that change the standbys need to connect again, and their agents to notice.
+const NAMES_SETTLING: Duration = Duration::from_secs(1);
 
 /// Runs when the record names this life, and its PostgreSQL is out of recovery on the recorded timeline.
 pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) {
@@ -48,7 +53,10 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
         ctx.because(Reason::ManyElectorates { count });
     }
     electorate_change::observe_standbys(ctx, primary);
-    if upgrade::stops_primary(ctx) || site::stops_for_switchover(ctx) || switchover::switch_over(ctx, primary)
+    if !is_changing_names(ctx, primary)
+        && (upgrade::stops_primary(ctx)
+            || site::stops_for_switchover(ctx)
+            || switchover::switch_over(ctx, primary))
     {
         // In asynchronous mode, the leader still needs its lease. A switchover begins with a checkpoint,
         // during which the leader serves clients. That checkpoint may outlast the lease.
@@ -65,6 +73,26 @@ pub(super) fn serve_as_leader(ctx: &mut DecisionContext<'_>, primary: &Primary) 
     electorate_change::change_electorate(ctx, primary);
     upgrade::begin(ctx, primary);
     site::lead(ctx, primary);
+}
+
+/// Whether a planned stop has to wait for [`set_names`], because the stop cannot end before the commits under way.
+/// An interrupted change can leave names that no standby satisfies. A completed one ends the streams, and a standby
+/// that has not yet seen its new stream seals when a successor is named. Once one is named, waiting is of no use.
+fn is_changing_names(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
+    let (now, newest) = (ctx.now, ctx.record().current_electorate());
+    let until = if newest.is_some_and(|it| primary.names != lone_commits::wanted_names(ctx, primary, it)) {
+        ctx.memory.names_settle_at = None;
+        ctx.memory.changes_names_since.get_or_insert(now).after(NAMES_PATIENCE)
+    } else if ctx.memory.changes_names_since.is_some() {
+        let settled = *ctx.memory.names_settle_at.get_or_insert(now.after(NAMES_SETTLING));
+        ctx.memory.changes_names_since.take_if(|_| now >= settled);
+        settled
+    } else {
+        return false;
+    };
+    ctx.wake_at(until);
+    let has_successor = ctx.record().handover.as_ref().is_some_and(|handover| handover.to.is_some());
+    now < until && ctx.snapshot.version.is_some() && !has_successor
 }
 
 /// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with

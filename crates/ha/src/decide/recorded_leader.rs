@@ -48,6 +48,7 @@ pub(super) fn decide_as_recorded_leader(ctx: &mut DecisionContext<'_>) {
     let view = ctx.view;
     if !matches!(view.postgres, Postgres::Primary(_)) {
         ctx.memory.names_in_force = None;
+        ctx.memory.changes_names_since = None;
         ctx.memory.gate_opened = false;
         ctx.memory.standbys.clear();
     }

@@ -15,7 +15,7 @@ use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
 use super::divergence::{Relation, relation};
-use super::upstream::{RETRY_INTERVAL, is_needed, may_follow, serving_leader};
+use super::upstream::{RETRY_INTERVAL, may_follow, serving_leader};
 use super::{campaign, faulty_volume, repair};
 
 pub(super) const RESTART_INTERVAL: Duration = Duration::from_secs(1);
@@ -73,7 +73,10 @@ pub(super) fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
     let since = ctx.memory.terminating_since.unwrap_or(ctx.now);
     match &ctx.view.postgres {
         Postgres::Standby(_) | Postgres::Starting => {
-            if is_needed(ctx) && (ctx.now.since(since) < LEAVE_TIMEOUT || leader_is_ending(ctx)) {
+            // Commits may wait for an older electorate until the leader has removed it from the record.
+            let is_listed = !ctx.is_passive()
+                && ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
+            if is_listed && (ctx.now.since(since) < LEAVE_TIMEOUT || leader_is_ending(ctx)) {
                 ctx.wake_at(since.after(LEAVE_TIMEOUT));
                 return false;
             }

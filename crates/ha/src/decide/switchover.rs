@@ -126,6 +126,8 @@ fn best_standby<'a>(
         (newest.members.contains(&said.member) || ctx.record().has_lease())
             && only.is_none_or(|only| *only == said.member.name)
             && !said.terminating
+            // A standby that has not yet seen its new stream would seal as soon as it reads the announcement.
+            && (said.streams_from.as_ref() == Some(ctx.me()) || ctx.record().handover.is_some())
             && (said.volume.fault.is_none()
                 || (ctx.view.terminating && !said.volume.is_disabled())
                 || !ctx.holds(Rule::FaultyIsNoSuccessor))

@@ -29,7 +29,9 @@ pub(crate) fn trials() -> Vec<Trial> {
     vec![
         on_three("cancelled", a_cancelled_commit_is_not_lost),
         on_three("no-standby", nothing_commits_without_a_standby),
-        on_three("busy-stop", a_busy_cluster_stops_cleanly),
+        // With pgBackRest, a stop pauses archiving, and so rewrites the file that holds the standby names.
+        on_three("busy-stop", a_busy_cluster_stops_cleanly).with_kind("backup-tools"),
+        on_three("stop-during-change", a_stop_waits_for_the_standby_names).with_kind("backup-tools"),
         on_three("hanging-stop", a_stop_acknowledges_nothing).with_kind("long"),
         on_three("no-connection", a_standby_joins_while_commits_hold_all_connections).with_kind("long"),
     ]
@@ -98,20 +100,45 @@ async fn a_busy_cluster_stops_cleanly(cluster: &TestCluster) -> Result<()> {
     stop_under_load(cluster).await
 }
 
+/// A standby's end makes the leader change the names, and the leader's pod is deleted during that change.
+async fn a_stop_waits_for_the_standby_names(cluster: &TestCluster) -> Result<()> {
+    let leader = start(cluster, 3).await?;
+    keep_inserting(leader).await?;
+    // A reload reads this view, so the lock holds the change up.
+    let locker = Session::open(&leader.layout, LONG_TIMEOUT).await?;
+    locker.batch("lock", "BEGIN; LOCK TABLE pg_file_settings").await?;
+    cluster.member("pg-1").terminate();
+    let is_changing = "SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'relation'";
+    wait_until_holds(leader, is_changing).await?;
+    leader.terminate();
+    // This gives a leader that does not wait for the change time to begin its stop.
+    sleep(Duration::from_secs(1)).await;
+    locker.batch("unlock", "ROLLBACK").await?;
+    ensure_clean_end(leader).await
+}
+
 /// Deletes all pods, the leader's last, and fails unless each server stops cleanly.
 pub(crate) async fn stop_under_load(cluster: &TestCluster) -> Result<()> {
-    let leader = cluster.member("pg-0");
+    keep_inserting(cluster.member("pg-0")).await?;
+    cluster.members.iter().rev().for_each(LocalMember::terminate);
+    for member in &cluster.members {
+        ensure_clean_end(member).await?;
+    }
+    Ok(())
+}
+
+async fn keep_inserting(leader: &LocalMember) -> Result<()> {
     connect(leader).await?.batch_execute(CREATE).await?;
     for _ in 0..8 {
         let client = connect(leader).await?;
         tokio::spawn(async move { while client.batch_execute(INSERT).await.is_ok() {} });
     }
-    wait_until_holds(leader, IS_WAITING).await?;
-    cluster.members.iter().rev().for_each(LocalMember::terminate);
-    for member in &cluster.members {
-        wait_for_end(member).await?;
-        ensure!(is_clean(member).await?, "{} has not stopped cleanly", member.name);
-    }
+    wait_until_holds(leader, IS_WAITING).await
+}
+
+async fn ensure_clean_end(member: &LocalMember) -> Result<()> {
+    wait_for_end(member).await?;
+    ensure!(is_clean(member).await?, "{} has not stopped cleanly", member.name);
     Ok(())
 }
 

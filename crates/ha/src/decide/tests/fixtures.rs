@@ -183,6 +183,11 @@ pub(super) fn primary(names: &[u64], flushed: &[(u64, u64)], gate: Gate) -> Prim
     }
 }
 
+/// The announcement of a standby that streams from `pg-0`.
+pub(super) fn follower(n: u64) -> Announcement {
+    Announcement { streams_from: Some(id(0)), ..sent_by(n) }
+}
+
 /// A primary on timeline 1 whose commits wait for `pg-1` or `pg-2`. `flushed` holds (ordinal, LSN) pairs.
 pub(super) fn running_primary(flushed: &[(u64, u64)], gate: Gate) -> Postgres {
     Postgres::Primary(Box::new(primary(&[1, 2], flushed, gate)))

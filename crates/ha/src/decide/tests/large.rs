@@ -76,7 +76,7 @@ fn a_successor_may_lag_by_many_bytes_if_they_are_little_time() {
         let lags = crate::lags_for_switchover(&leader, &id(1));
         let mut view = view(0, record(), Postgres::Primary(Box::new(leader)));
         view.settings.leaving.insert(id(0).name);
-        hear(&mut view, sent_by(1));
+        hear(&mut view, follower(1));
         let switches = swap(&first_decision(&view)).is_some_and(|swap| swap.record.handover.is_some());
         assert_eq!(lags, !switches);
         switches

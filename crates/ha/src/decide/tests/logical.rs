@@ -3,10 +3,6 @@
 use super::*;
 use crate::{Logical, must_end_consumers};
 
-fn follower(n: u64) -> Announcement {
-    Announcement { streams_from: Some(id(0)), ..sent_by(n) }
-}
-
 fn healthy(gate: Gate) -> Primary {
     primary(&[1, 2], &[(1, 100), (2, 100)], gate)
 }

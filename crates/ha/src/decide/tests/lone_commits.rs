@@ -141,3 +141,14 @@ fn a_terminating_standby_streams_until_a_terminating_leader_has_stopped() {
         assert_eq!(decide_late(&view).actions.contains(&STOP_FAST), stops, "{leader:?}");
     }
 }
+
+#[test]
+fn a_terminating_standby_streams_while_the_names_may_still_list_it() {
+    let (old, new) = (electorate(0, &[1, 2], 2), electorate(0, &[2], 1));
+    for (electorates, stops) in [(vec![old, new.clone()], false), (vec![new], true)] {
+        let mut view = view(1, Record { electorates, ..record() }, standby(None, Some(upstream(0, 1))));
+        view.terminating = true;
+        hear(&mut view, Announcement { terminating: true, condition: Condition::Leading, ..sent_by(0) });
+        assert_eq!(decide_late(&view).actions.contains(&STOP_FAST), stops);
+    }
+}

@@ -135,7 +135,7 @@ fn a_passive_peer_is_no_successor_and_a_terminating_leader_does_not_wait_for_it(
         hear(&mut view, said);
         first_decision(&view)
     };
-    assert_eq!(swap(&decision(sent_by(2))).map(|swap| swap.purpose), Some(Purpose::Handover));
+    assert_eq!(swap(&decision(follower(2))).map(|swap| swap.purpose), Some(Purpose::Handover));
     assert_eq!(decision(passive(2)).actions, [RouteAction::Retract.into(), STOP_FAST]);
 }
 

@@ -117,7 +117,7 @@ fn paused_nobody_leaves_for_the_operator_and_elections_go_on() {
     let mut leader = view(0, record(), postgres);
     leader.settings.leaving.insert(id(0).name);
     for n in [1, 2] {
-        hear(&mut leader, Announcement { flushed: Some(Lsn(100)), ..sent_by(n) });
+        hear(&mut leader, Announcement { flushed: Some(Lsn(100)), ..follower(n) });
     }
     for (paused, leaves) in [(false, true), (true, false)] {
         leader.settings.paused = paused;

@@ -20,8 +20,8 @@ fn a_leader_names_the_successor_that_the_user_prefers_of_those_that_are_near() {
         let mut view = view(0, record(), Postgres::Primary(Box::new(leads)));
         view.settings.leaving.insert(id(0).name);
         view.settings.priorities.extend(preferred.map(|n| (id(n).name, 10)));
-        hear(&mut view, sent_by(1));
-        hear(&mut view, sent_by(2));
+        hear(&mut view, follower(1));
+        hear(&mut view, follower(2));
         let decision = first_decision(&view);
         swap(&decision).and_then(|swap| swap.record.handover.clone()?.to)
     };
@@ -58,8 +58,8 @@ fn a_member_with_a_backlog_succeeds_only_a_terminating_leader_and_only_as_the_la
         let mut view = view(0, record(), Postgres::Primary(Box::new(leads)));
         view.settings.leaving.insert(id(0).name);
         view.terminating = terminating;
-        hear(&mut view, sent_by(1));
-        hear(&mut view, sent_by(2));
+        hear(&mut view, follower(1));
+        hear(&mut view, follower(2));
         swap(&first_decision(&view)).and_then(|swap| swap.record.handover.clone()?.to)
     };
     assert_eq!([named(&[1], false), named(&[1], true)], [Some(id(2).name), Some(id(2).name)]);
@@ -72,8 +72,8 @@ fn a_leader_that_serves_leaves_after_its_checkpoints_and_others_at_once() {
         let asked = |postgres, checkpoints_pending| {
             let mut view = View { terminating, checkpoints_pending, ..view(0, record(), postgres) };
             view.settings.leaving.extend((!terminating).then(|| id(0).name));
-            hear(&mut view, sent_by(1));
-            hear(&mut view, sent_by(2));
+            hear(&mut view, follower(1));
+            hear(&mut view, follower(2));
             let decision = first_decision(&view);
             let names_successor = swap(&decision).is_some_and(|swap| swap.record.handover.is_some());
             let announced = Announcement::compose(&view, &decision, "", NOW);
@@ -120,8 +120,8 @@ fn asked_leader(record: Record, request: RequestedSwitchover, lags: bool) -> Vie
     assert_eq!([1, 2].map(|n| lags_for_switchover(&leads, &id(n))), [false, lags]);
     let mut view = view(0, record, Postgres::Primary(Box::new(leads)));
     view.settings.switchover = Some(request);
-    hear(&mut view, sent_by(1));
-    hear(&mut view, sent_by(2));
+    hear(&mut view, follower(1));
+    hear(&mut view, follower(2));
     view
 }
 
@@ -206,4 +206,51 @@ fn the_old_leader_starts_after_the_gate_opens_unless_its_flush_is_needed() {
     assert!(starts(Condition::Standby, None, Duration::from_secs(1)));
     assert!(starts(Condition::Standby, Some(3), Duration::ZERO));
     assert!(starts(Condition::Stopped, None, Duration::ZERO));
+}
+
+#[test]
+fn a_leader_that_must_leave_first_completes_a_change_of_the_names_if_it_can() {
+    let changing = Primary { names: Names::Unknown, ..primary(&[], &[(1, 100), (2, 100)], Gate::Open) };
+    for peers_terminate in [false, true] {
+        let mut view = view(0, record(), Postgres::Primary(Box::new(changing.clone())));
+        view.terminating = true;
+        for peer in [1, 2] {
+            hear(&mut view, Announcement { terminating: peers_terminate, ..follower(peer) });
+        }
+        let leaves = |decision: &Decision| {
+            decision.actions.contains(&STOP_FAST)
+                || swap(decision).is_some_and(|it| it.record.handover.is_some())
+        };
+        let first = first_decision(&view);
+        let names = crate::names_for(&electorate(0, &[1, 2], 1));
+        assert!(
+            !leaves(&first) && first.actions.contains(&ServerAction::SetNames { names }.into()),
+            "{first:?}"
+        );
+        assert!(leaves(&decide_late(&view)), "it waits without limit");
+    }
+}
+
+#[test]
+fn a_successor_must_itself_have_seen_that_it_streams() {
+    let mut view = view(0, record(), running_primary(&[(1, 100), (2, 100)], Gate::Open));
+    view.terminating = true;
+    hear(&mut view, sent_by(1));
+    assert!(swap(&first_decision(&view)).is_none());
+    hear(&mut view, follower(1));
+    assert!(swap(&first_decision(&view)).is_some_and(|swap| swap.record.handover.is_some()));
+}
+
+#[test]
+fn a_leader_names_its_successor_only_when_the_streams_have_had_time_to_return() {
+    let streams = [(1, 100), (2, 100)];
+    let changing = Primary { names: Names::Unknown, ..primary(&[], &streams, Gate::Open) };
+    let mut view = View { terminating: true, ..view(0, record(), Postgres::Primary(Box::new(changing))) };
+    hear(&mut view, follower(1));
+    let mut memory = Memory::default();
+    for (millis_ago, names_successor) in [(1100, false), (1000, false), (1, false), (0, true)] {
+        let decision = decide(&mut memory, &view, Instant(NOW.0 - millis_ago * 1_000_000));
+        assert_eq!(swap(&decision).is_some_and(|it| it.record.handover.is_some()), names_successor);
+        view.postgres = running_primary(&streams, Gate::Open);
+    }
 }
