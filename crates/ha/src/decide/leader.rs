@@ -90,7 +90,9 @@ fn is_changing_names(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
     } else {
         return false;
     };
-    ctx.wake_at(until);
+    if ctx.view.is_asked_to_leave() {
+        ctx.wake_at(until);
+    }
     let has_successor = ctx.record().handover.as_ref().is_some_and(|handover| handover.to.is_some());
     now < until && ctx.snapshot.version.is_some() && !has_successor
 }
