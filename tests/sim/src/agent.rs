@@ -124,7 +124,7 @@ impl World {
             member: member.id(),
             pod_uid: format!("uid-{}", pod.boot),
             boot: pod.boot,
-            node: format!("node-{}", member.node),
+            node: member.node_name(),
             holds_volume_lock: true,
             terminating: pod.terminating,
             settings: member.settings.clone(),

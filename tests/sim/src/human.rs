@@ -12,7 +12,11 @@ const PATIENCE: u64 = 60 * SECOND;
 
 /// Whether the protocol has a reason not to recover by itself.
 pub(crate) fn is_awaited(world: &World) -> bool {
-    awaits_voters(world) || leader_has_last_copy(world) || world.lost_leader || world.lost_too_much()
+    awaits_voters(world)
+        || leader_has_last_copy(world)
+        || moved_leader_lacks_voter(world)
+        || world.lost_leader
+        || world.lost_too_much()
 }
 
 fn awaits_voters(world: &World) -> bool {
@@ -31,6 +35,23 @@ fn leader_has_last_copy(world: &World) -> bool {
     let mut others =
         world.active_members().filter(|(m, member)| Some(*m) != leader && !member.zombie).peekable();
     leader.is_some() && others.peek().is_some() && others.all(|(_, member)| member.promise.rewinding)
+}
+
+/// Whether nobody serves, and an electorate lacks only the seals of members with an unfinished rewind. Its leader's
+/// seal cannot replace them, because an earlier life of that member may still run on another node (I4).
+fn moved_leader_lacks_voter(world: &World) -> bool {
+    let members = || world.active_members().map(|(_, member)| member).filter(|it| !it.zombie);
+    let has_moved = |member: &Member| {
+        member.promise.led.as_ref().is_some_and(|led| !led.stopped && led.node != member.node_name())
+    };
+    !members().any(Member::has_open_gate)
+        && world.api.record.electorates.iter().any(|electorate| {
+            let others = || members().filter(|it| it.id() != electorate.leader);
+            members().any(|it| it.id() == electorate.leader && has_moved(it))
+                && electorate.satisfied_by(&others().map(Member::id).collect())
+                && !electorate
+                    .satisfied_by(&others().filter(|it| !it.promise.rewinding).map(Member::id).collect())
+        })
 }
 
 /// Forces the member with the longest log, unless the cluster serves, and checks that it then does.

@@ -331,6 +331,10 @@ pub struct Member {
 }
 
 impl Member {
+    pub fn node_name(&self) -> String {
+        format!("node-{}", self.node)
+    }
+
     pub fn id(&self) -> MemberId {
         MemberId { name: self.name.clone(), incarnation: self.promise.incarnation }
     }

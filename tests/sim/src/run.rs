@@ -56,6 +56,7 @@ pub struct SeedOutcome {
     /// The cluster needs a human, so it must only serve after a forced promotion (L5). The possible causes:
     /// - An election waits for a voter that has become passive or was removed.
     /// - Every copy except the leader's has an unfinished rewind.
+    /// - A leader's pod has moved to another node, and a voter that its electorate needs has an unfinished rewind.
     /// - The leader's pod has moved to another node, and its volume lacks commits.
     /// - Two members started on each other's volumes.
     /// - Every copy is too far behind for an asynchronous failover.

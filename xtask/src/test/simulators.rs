@@ -13,6 +13,7 @@ use crate::sim;
 const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::seeds", Tier::Check, "--seeds 150"),
     ("protocol::clone-fails-twice", Tier::Check, "--seeds 1 --from 7104533"),
+    ("protocol::voter-is-half-rewound", Tier::Check, "--seeds 1 --from 6453"),
     ("protocol::asynchronous", Tier::Check, "--with asynchronous --seeds 75"),
     ("protocol::proxies", Tier::Check, "--with proxies --seeds 100"),
     ("protocol::asynchronous-proxies", Tier::Check, "--with proxies,asynchronous --seeds 100"),
