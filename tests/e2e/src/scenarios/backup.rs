@@ -9,6 +9,7 @@ mod distant;
 pub(super) mod drill;
 mod fit;
 mod gap;
+pub(crate) mod generated_key;
 mod go_back;
 mod growth;
 mod history;

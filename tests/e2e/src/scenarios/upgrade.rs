@@ -10,8 +10,9 @@ use api::conditions::types;
 use api::names::labels;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::ListParams;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use super::backup::generated_key;
 use super::chart::HelmRelease;
 use super::control::start_times;
 use super::failover::run_fault_on;
@@ -46,18 +47,28 @@ async fn change_versions(
     // The chart of the first release supports neither image digests nor PostgreSQL 19.
     let mut earlier = json!({"image": {"tag": "earlier", "digest": null}, "postgresImages": {"19": null}});
     release.install(world, tree, &earlier).await?;
+    let definition = std::fs::read_to_string(tree.join("crds/postgresclusters.yaml"))?;
+    // Only the last release is tried with backups.
+    let backup = if definition.contains("repositoryAsOf") {
+        Some(generated_key::start_store(world, namespace).await?)
+    } else {
+        None
+    };
+    let backup_of = |name: &str| backup.as_ref().filter(|_| name == "pg");
     let mut running = Vec::new();
     for (name, instances) in [("pg", 3), ("pair", 2), ("single", 1)] {
-        let cluster = apply_manifest(world, namespace, name, instances).await?;
+        let cluster = apply_manifest(world, namespace, name, instances, backup_of(name)).await?;
         wait_for_agents(world, &cluster, instances, ":earlier").await?;
+        if backup_of(name).is_some() {
+            generated_key::back_up(world, &cluster).await?;
+        }
         let options = ClientOptions { only_kept: true, secret_key: Some("uri"), ..ClientOptions::default() };
         let client = ClientPod::start(world, &cluster, &options).await?;
         running.push((start_times(world, &cluster, &client).await?, cluster, instances, client));
     }
     // The first release has no PostgresRoles.
     let mut shared = None;
-    let definition = std::fs::read_to_string(tree.join("crds/postgresclusters.yaml"));
-    let knows_namespaces = definition.is_ok_and(|text| text.contains("databaseAssignments"));
+    let knows_namespaces = definition.contains("databaseAssignments");
     if tree.join("crds/postgresroles.yaml").exists() {
         let teams = Teams::install(world, &running[0].1).await?;
         let objects = if knows_namespaces {
@@ -79,7 +90,7 @@ async fn change_versions(
     release.restore(world).await?;
     for (_, cluster, instances, _) in &running {
         // The manifest of two members lacks `whenShort`, and applies only because the old default is stored.
-        apply_manifest(world, namespace, &cluster.name, *instances).await?;
+        apply_manifest(world, namespace, &cluster.name, *instances, backup_of(&cluster.name)).await?;
         cluster.patch(world, &json!({"spec": {"update": {"strategy": "manual"}}})).await?;
     }
     release.install(world, &world.tree, &json!({"postgresImages": {"17": NEWER_POSTGRES}})).await?;
@@ -117,6 +128,9 @@ async fn change_versions(
             }
             teams.expect_kept(world, cluster, objects).await?;
         }
+        if backup_of(&cluster.name).is_some() {
+            generated_key::restore_old_and_new(world, cluster).await?;
+        }
         *started = start_times(world, cluster, client).await?;
     }
 
@@ -142,8 +156,14 @@ async fn change_versions(
     Ok(())
 }
 
-async fn apply_manifest(world: &E2eWorld, namespace: &str, name: &str, instances: usize) -> Result<Cluster> {
-    let change = json!({"metadata": {"name": name}, "spec": {"instances": instances}});
+async fn apply_manifest(
+    world: &E2eWorld,
+    namespace: &str,
+    name: &str,
+    instances: usize,
+    backup: Option<&Value>,
+) -> Result<Cluster> {
+    let change = json!({"metadata": {"name": name}, "spec": {"instances": instances, "backup": backup}});
     Cluster::minimal(world, namespace, &change).await
 }
 
