@@ -46,6 +46,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("protocol::mixed", Tier::Long, "--mixed --seeds 20000 --per-pair 200"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),
+    ("sites::volume-recovers", Tier::Check, "--sites --seeds 1 --from 11764"),
     ("sites::more-seeds", Tier::Long, "--sites --seeds 20000"),
     ("sites::mutations", Tier::Long, "--sites --mutations --seeds 20000"),
     ("model::states", Tier::Long, "--exhaustive"),

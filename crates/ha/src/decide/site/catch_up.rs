@@ -46,7 +46,12 @@ pub(super) fn begin(ctx: &mut DecisionContext<'_>) {
     let Some(facts) = ctx.view.site.as_deref() else { return };
     let is_asked =
         facts.request.is_some_and(|it| it.epoch == epoch && it.kind != SiteRequestKind::Switchover);
-    if !is_asked || !ctx.is_electable() || ctx.view.volume.fault.is_some() {
+    if !is_asked || !ctx.is_electable() {
+        return;
+    }
+    if ctx.view.volume.fault.is_some() {
+        // The surveys end without an order. When the volume recovers, the stores get their time to answer anew.
+        ctx.memory.site.promotion = PromotionMemory::default();
         return;
     }
     let (_, since) = *ctx.memory.site.promotion.request.get_or_insert((epoch, ctx.now));
