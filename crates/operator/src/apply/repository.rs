@@ -5,7 +5,7 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolumeClaim, Pod},
 };
 use kube::ResourceExt as _;
-use kubernetes::delete::Deletion;
+use kubernetes::{delete::Deletion, pods::PodFacts};
 
 use super::{applier::Applier, common_metadata, error::ApplyError, storage};
 use crate::{
@@ -48,7 +48,11 @@ pub(super) async fn apply(
     }
     let pod = pod.filter(|pod| pod.labels().get(api::names::labels::REPOSITORY) == Some(&cluster.name));
     let mut patched = Ok(());
-    if let Some(pod) = &pod {
+    if let Some((pod, _)) = pod.as_ref().zip(existing.as_ref()).filter(|(pod, set)| is_left_behind(pod, set))
+    {
+        let deleted = calls.delete(pod, Deletion::UNCHANGED).await;
+        patched = deleted.map(drop).map_err(ApplyError::failed_to("replace the backup volume's unready pod"));
+    } else if let Some(pod) = &pod {
         patched = common_metadata::patch(calls, cluster, pod).await;
     }
     if let Some(claim) = &claim {
@@ -79,5 +83,42 @@ pub(super) async fn apply(
             Err(ApplyError::BackupVolumeClass { claim: claim.name_any(), class: class.clone() })
         }
         _ => patched,
+    }
+}
+
+/// Whether the pod is not ready, and has an earlier template than its StatefulSet. Kubernetes 1.35.0 to 1.35.3
+/// wait for such a pod for ever, so that a correction would never reach it.
+fn is_left_behind(pod: &Pod, set: &StatefulSet) -> bool {
+    let status = set.status.as_ref().filter(|it| it.observed_generation == set.metadata.generation);
+    let wanted = status.and_then(|it| it.update_revision.as_ref());
+    wanted.zip(pod.labels().get("controller-revision-hash")).is_some_and(|(wanted, own)| wanted != own)
+        && PodFacts::of(pod).is_some_and(|pod| !pod.terminating && pod.ready != Some(true))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_an_unready_pod_of_an_earlier_template_is_replaced() {
+        for (ready, revision, observed_generation, expected) in [
+            ("False", "old", 2, true),
+            ("True", "old", 2, false),
+            ("False", "new", 2, false),
+            ("False", "old", 1, false),
+        ] {
+            let pod = json!({
+                "metadata": {"name": "pg-repository-0", "uid": "1", "labels": {"controller-revision-hash": revision}},
+                "status": {"conditions": [{"type": "Ready", "status": ready}]},
+            });
+            let set = json!({
+                "metadata": {"generation": 2},
+                "status": {"replicas": 1, "observedGeneration": observed_generation, "updateRevision": "new"},
+            });
+            let found = is_left_behind(&from_value(pod).unwrap(), &from_value(set).unwrap());
+            assert_eq!(found, expected, "{ready} {revision} {observed_generation}");
+        }
     }
 }
