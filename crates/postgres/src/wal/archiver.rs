@@ -90,6 +90,15 @@ pub fn terminate_command(process: i32) -> Result<(), ArchiverError> {
     signal(process, Signal::TERM).map_err(ArchiverError::Processes)
 }
 
+/// Call this after [`terminate_command`]. The postmaster starts an archiver at most every 10 s, and only when
+/// something wakes it. An idle server could thus lack one for a minute, so this connects once after that time.
+pub async fn wake_postmaster(layout: Layout) {
+    const START_INTERVAL: Duration = Duration::from_secs(11);
+    tokio::time::sleep(START_INTERVAL).await;
+    // A refused connection wakes it too.
+    let _ = Session::open(&layout, START_INTERVAL).await;
+}
+
 /// Removes the `.done` files that mark segments as archived. PostgreSQL will then archive these segments
 /// before it removes them. The server must be stopped.
 pub fn remove_archived_marks(data: &Path) -> Result<(), DurableError> {

@@ -167,3 +167,26 @@ each_major!(p17_a_slow_archive_command_holds_a_stop_up_unless_it_is_held, async 
     one.request_stop(ShutdownMode::Fast);
     assert!(!one.ends_within(Duration::from_millis(1500)).await, "nobody waited for the command");
 });
+
+each_major!(long_an_archiver_that_was_ended_twice_returns_once_the_postmaster_is_woken, async |lab| {
+    const ARCHIVER: &str = "SELECT max(pid) FROM pg_stat_activity WHERE backend_type = 'archiver'";
+    let mut one = PgMember::primary(&lab, 1).await;
+    one.stop(ShutdownMode::Fast).await;
+    one.settings.protocol.archive = ArchiveMode::Command("exec /bin/sleep 300".to_owned());
+    one.start_primary().await;
+    let session = one.session().await;
+    session.sql("SELECT pg_logical_emit_message(false, 'x', 'x')").await;
+    session.rows("switch", "SELECT pg_switch_wal()::text", &[]).await.unwrap();
+    let find_archiver = async || session.get::<Option<i32>>(ARCHIVER).await;
+    // PostgreSQL replaces the archiver at once only if that one has run for 10 s.
+    for _ in 0..2 {
+        let Some(archiver) = find_archiver().await else { break };
+        wait_for_archive_command(&session).await;
+        let command = std::fs::read_to_string(format!("/proc/{archiver}/task/{archiver}/children")).unwrap();
+        archiver::terminate_command(command.trim().parse().unwrap()).unwrap();
+        wait_until("the archiver ends", async || find_archiver().await != Some(archiver)).await;
+    }
+    assert_eq!(find_archiver().await, None);
+    archiver::wake_postmaster(one.layout.clone()).await;
+    wait_for_archive_command(&session).await;
+});

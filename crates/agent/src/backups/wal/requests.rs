@@ -82,7 +82,10 @@ async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, 
             }
         }
         _ = read.read_line(&mut rest) => {}
-        () = wait_until_in_the_way(&context.server) => give_way(command),
+        () = wait_until_in_the_way(&context.server) => {
+            give_way(command);
+            tokio::spawn(archiver::wake_postmaster(context.server.layout.clone()));
+        }
     }
 }
 
