@@ -22,6 +22,9 @@ use crate::private_files::{keep_passphrase, write_private};
 
 /// The timeout for queries and small files. It leaves time for pgBackRest's own timeouts and retries.
 pub(crate) const SHORT_TIMEOUT: Duration = Duration::from_secs(180);
+/// The least timeout for reading an earlier state. Each such command pages through all versions in its directory,
+/// and a lock of 40 days keeps 230 000 reports of a site.
+const VERSIONS_TIMEOUT: Duration = Duration::from_mins(30);
 /// The timeout for commands that process a whole database. Its only purpose is to end a command that hangs.
 pub(crate) const LONG_TIMEOUT: Duration = Duration::from_hours(168);
 const INFO: &str = "info";
@@ -205,6 +208,7 @@ impl PgBackRest {
         arguments: &[OsString],
         bound: Duration,
     ) -> Result<Vec<u8>, Error> {
+        let bound = if self.target_time.is_some() { bound.max(VERSIONS_TIMEOUT) } else { bound };
         let takes_lock = self.is_on_host && matches!(command, "archive-push" | "stanza-create");
         let _turn = if takes_lock { Some(HOST_ARCHIVE_LOCK.lock().await) } else { None };
         let mut option = OsString::from("--config=");

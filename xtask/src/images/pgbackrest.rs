@@ -23,8 +23,9 @@ use crate::cache::{Cache, Key};
 use crate::{command, packages};
 
 const SUITE: &str = "sid";
-/// The minimum version of pgBackRest. Older ones cannot back up PostgreSQL 19.
-const OLDEST: (u32, u32) = (2, 59);
+/// The minimum version of pgBackRest. Older ones cannot read an earlier state of an S3 directory that has more
+/// than 1000 versions, which `repositoryAsOf` needs.
+const OLDEST: (u32, u32) = (2, 60);
 /// The bundle's directory in a member's pod. Must equal `api::names::paths::PGBACKREST`.
 const HOME: &str = "/matriarch/bin/pgbackrest";
 /// The bundle's directory in the agent's image. Must match `api::names::paths::PGBACKREST_IN_IMAGE`.
