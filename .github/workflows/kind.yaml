@@ -24,6 +24,8 @@ jobs:
       - uses: helm/kind-action@v1.14.0
         with:
           install_only: true
+          # The action's default is older than what newcomers install.
+          version: v0.33.0
       - uses: azure/setup-helm@v5
       - name: Run the commands of the manual
         run: |
