@@ -111,7 +111,7 @@ impl Findings {
 
     /// Takes over a scan that has ended without an error.
     pub fn finish_scan(&mut self, scan: Scan) -> News {
-        self.commits_elsewhere |= scan.commits_elsewhere;
+        self.commits_elsewhere = scan.commits_elsewhere;
         let known_settings = self.custom_settings.len();
         let reaches = match scan.finish() {
             Some(buckets) if self.is_complete && buckets.keys().eq(self.buckets.keys()) => {
@@ -162,7 +162,7 @@ impl Findings {
         reach
     }
 
-    /// Whether the database has had `dblink` or a foreign table, whose work on other servers can outlast a rollback.
+    /// Whether the database has `dblink` or a foreign table, whose work on other servers can outlast a rollback.
     pub fn commits_elsewhere(&self) -> bool {
         self.commits_elsewhere
     }

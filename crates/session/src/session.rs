@@ -138,6 +138,8 @@ pub struct Session {
     block_reads: BlockReads,
     /// See [`Self::transaction_writes`]. It means nothing outside a block.
     block_has_write: bool,
+    /// See [`Self::transaction_commits_elsewhere`]. It means nothing outside a block.
+    block_commits_elsewhere: bool,
     /// The status may show a transaction that the next Sync commits.
     is_block_doubtful: bool,
     state: State,
@@ -187,6 +189,7 @@ impl Session {
             begin: Vec::new(),
             must_reopen_block: false,
             block_has_write: false,
+            block_commits_elsewhere: false,
             is_block_doubtful: false,
             state: State::default(),
             prepared: Prepared::default(),

@@ -8,6 +8,7 @@ mod control;
 mod cursor;
 mod lexer;
 mod literal;
+mod privileged;
 mod query;
 mod set_config;
 mod split;
@@ -17,6 +18,7 @@ mod vocabulary;
 
 pub(crate) use body::{Language, Strings, scan_body};
 use lexer::{Flaw, Lexer, Syntax, Token};
+pub use privileged::needs_privilege;
 pub use set_config::is_durable;
 use split::Splitter;
 pub(crate) use usage::Key;

@@ -1,5 +1,7 @@
 //! What the proxy knows of a session's state: the last census, and the control statements since.
 
+mod superseded;
+
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -12,6 +14,7 @@ use crate::parameters::ENCODING;
 use crate::rules::{Rule, Rules};
 use crate::sql::{Change, Name};
 use crate::{internal, limits};
+use superseded::Replaced;
 
 const CENSUS_ATTEMPTS: usize = 4;
 
@@ -41,8 +44,10 @@ impl Knowledge {
 #[derive(Debug, Default)]
 pub(crate) struct State {
     census: Census,
-    /// Each `SET` and `RESET` since the census, as the setting's name and the statement.
+    /// Each `SET` and `RESET` since the census that still matters, as the setting's name and the statement.
     changes: Vec<(Name, Vec<u8>)>,
+    /// The roles of the census that `changes` replace.
+    replaced: Replaced,
     custom_settings: BTreeSet<Name>,
     knowledge: Knowledge,
     dirty: bool,
@@ -90,6 +95,9 @@ impl State {
         self.script.take();
         match change {
             Change::Set { setting, text } => {
+                if superseded::names_object(&setting) {
+                    self.census.settings.remove(&setting);
+                }
                 self.changes.push((setting, text));
                 let size: usize = self.changes.iter().map(|(_, text)| text.len()).sum();
                 self.census_due |= self.changes.len() >= limits::CHANGES || size > limits::BUFFER;
@@ -118,6 +126,7 @@ impl State {
             Change::UnlockAll => drop(self.census.holdings.remove(&Holding::AdvisoryLocks)),
             Change::ReleaseOne => self.doubt(&change),
         }
+        self.replaced = superseded::remove_from(&mut self.changes);
     }
 
     /// Follows a control statement whose transaction may or may not commit.
@@ -191,7 +200,7 @@ impl State {
         }
         self.script.take();
         self.changes.clear();
-        self.census_due = false;
+        (self.replaced, self.census_due) = (Replaced::Nothing, false);
     }
 
     /// Why the session cannot be carried.
@@ -258,8 +267,12 @@ impl State {
         }
         // The role is last, because only the login role may be allowed to do the rest.
         if let Some(roles) = self.census.roles.as_ref().filter(|_| rules.hold(Rule::RestoreRole)) {
-            set(out, b"session_authorization", &roles.session_user);
-            set(out, b"role", &roles.role);
+            if self.replaced < Replaced::RoleAndUser {
+                set(out, b"session_authorization", &roles.session_user);
+            }
+            if self.replaced < Replaced::Role {
+                set(out, b"role", &roles.role);
+            }
         }
         if let Some(findings) = findings.filter(|_| self.census.roles.is_some()) {
             self.write_census(findings, out);
@@ -274,11 +287,60 @@ impl State {
         let mut settings = self.census.settings.iter();
         if let Some((name, _)) = settings.find(|&(name, value)| found.settings.get(name) != Some(value)) {
             Some(format!("{} has another value", name.escape_ascii()))
-        } else if self.census.roles != found.roles {
+        } else if self.replaced == Replaced::Nothing && self.census.roles != found.roles {
             Some("it has another role".to_owned())
         } else {
             let is_same = self.census.prepared.keys().eq(found.prepared.keys());
             (!is_same).then(|| "a prepared statement is missing".to_owned())
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::census::Roles;
+    use crate::sql::{Dialect, classify};
+
+    /// Whether the restore names `gone` after these statements.
+    fn names_gone(mut state: State, statements: &str) -> bool {
+        let dialect = Dialect { standard_strings: Some(true), ascii_safe: Some(true) };
+        for text in statements.split("; ") {
+            classify(text.as_bytes(), dialect).changes.into_iter().for_each(|change| state.apply(change));
+        }
+        state.script(Rules::default()).is_some_and(|script| script.windows(4).any(|word| word == b"gone"))
+    }
+
+    #[test]
+    fn a_restore_names_no_object_that_the_session_has_given_up() {
+        for (statements, is_named) in [
+            ("SET ROLE gone", true),
+            ("SET ROLE gone; RESET ROLE", false),
+            ("SET ROLE gone; SET app.tenant = 1; SET search_path = a; SET ROLE other", false),
+            ("SET ROLE gone; RESET SESSION AUTHORIZATION", false),
+            ("SET SESSION AUTHORIZATION gone; RESET ROLE", true),
+            ("SET SESSION AUTHORIZATION gone; SET ROLE other; RESET SESSION AUTHORIZATION", false),
+            ("SET ROLE gone; SET log_statement = 'all'; RESET ROLE", true),
+            ("SET ROLE gone; SET log_statement = 'all'; RESET ROLE; RESET ALL", false),
+            ("SET default_text_search_config = gone; SET work_mem = 64", true),
+            ("SET default_text_search_config = gone; RESET default_text_search_config", false),
+        ] {
+            assert_eq!(names_gone(State::default(), statements), is_named, "{statements}");
+        }
+    }
+
+    #[test]
+    fn that_holds_also_for_what_a_census_has_found() {
+        for (user, role, statements, is_named) in [
+            ("app", "gone", "SET work_mem = 64", true),
+            ("app", "gone", "RESET ROLE", false),
+            ("gone", "none", "RESET ROLE", true),
+            ("gone", "gone", "RESET SESSION AUTHORIZATION", false),
+        ] {
+            let mut state = State::default();
+            let roles = Some(Roles { session_user: user.into(), role: role.into() });
+            state.finish_census(Some(Census { roles, ..Census::default() }));
+            assert_eq!(names_gone(state, statements), is_named, "{user}, {role}: {statements}");
         }
     }
 }

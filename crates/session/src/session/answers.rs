@@ -454,6 +454,7 @@ impl Session {
         }
         self.follow_reading_block(status, step);
         self.block_has_write = self.transaction_writes();
+        self.block_commits_elsewhere = self.transaction_commits_elsewhere();
         self.status = status;
         self.note_durability();
         self.wait_after_insert(step);

@@ -18,20 +18,27 @@ pub(super) fn is_unreplicated(tag: u8, body: &[u8]) -> bool {
     tag == backend::NOTICE && message::error_field(body, field::ROUTINE) == Some(b"SyncRepWaitForLSN")
 }
 
-/// Another server commits by itself, so with `dblink` a verdict would tell only a part.
-fn commits_only_here(step: &Step<'_>) -> bool {
-    step.database.was_scanned() && !step.database.findings.commits_elsewhere()
-}
-
 impl Session {
+    /// Another server commits by itself, so with `dblink` a verdict would tell only a part.
+    fn commits_only_here(&self, step: &Step<'_>) -> bool {
+        step.database.was_scanned()
+            && !step.database.findings.commits_elsewhere()
+            && !self.transaction_commits_elsewhere()
+    }
+
+    /// Whether the open transaction has written while the database had `dblink`, which may have been dropped since.
+    pub(super) fn transaction_commits_elsewhere(&self) -> bool {
+        self.request.effects.commits_elsewhere || self.status != Status::Idle && self.block_commits_elsewhere
+    }
+
     pub(super) fn resolves_commits(&self, step: &Step<'_>) -> bool {
-        self.config.resolve_commits && !self.request.effects.may_commit && commits_only_here(step)
+        self.config.resolve_commits && !self.request.effects.may_commit && self.commits_only_here(step)
     }
 
     /// Whether the request may have committed without a ticket. Nothing commits on a standby, and its sessions
     /// are ended before its promotion (P21).
     pub(super) fn may_have_committed(&self, step: &Step<'_>) -> bool {
-        self.request.effects.may_commit && !(self.is_on_standby() && commits_only_here(step))
+        self.request.effects.may_commit && !(self.is_on_standby() && self.commits_only_here(step))
     }
 
     /// Whether a read outside a block may have committed a write, through a view that no scan has found yet.
@@ -42,7 +49,7 @@ impl Session {
             && !effects.in_block
             && !request.has_failed
             && request.commit == Commit::NotDue
-            && !(self.is_on_standby() && commits_only_here(step))
+            && !(self.is_on_standby() && self.commits_only_here(step))
     }
 
     pub(super) fn is_on_standby(&self) -> bool {

@@ -287,6 +287,8 @@ fn any_write_may_commit_through_dblink_or_a_foreign_table() {
         database.scan_after(ddl);
         assert!(database.findings.commits_elsewhere(), "{ddl}");
     }
+    database.scan_after("DROP FOREIGN TABLE f");
+    assert!(!database.findings.commits_elsewhere(), "a dropped foreign table still counts");
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::RngExt;
 use proptest::test_runner::{RngAlgorithm, TestRng};
-use session::sql::{Change, Dialect, Kind, classify};
+use session::sql::{Change, Dialect, Kind, classify, needs_privilege};
 
 use crate::server::Client;
 
@@ -72,6 +72,14 @@ fn set_changes_the_setting_that_the_lexer_names() {
         assert_ne!(client.execute(show, setting).rows, before, "{text}");
         client.run("DISCARD ALL");
     }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+fn every_setting_for_superusers_is_known() {
+    let rows = Client::connect("postgres").run("SELECT name FROM pg_settings WHERE context = 'superuser'");
+    let unknown: Vec<_> = rows.iter().filter(|row| !needs_privilege(row[0].as_bytes())).collect();
+    assert!(rows.len() > 30 && unknown.is_empty(), "{unknown:?}");
 }
 
 /// Hides a `COMMIT` among random quotes and comments. The lexer must see it exactly if the server runs it.
