@@ -12,7 +12,7 @@ use api::{
     FixedField, PostgresCluster, PostgresClusterSpec, names,
     names::labels,
     parameters::{self, hba},
-    requests::{Request as _, Restart, RotateCa},
+    requests::{Request as _, RotateCa},
 };
 use kube::ResourceExt as _;
 
@@ -215,7 +215,7 @@ pub fn validate_spec(
         generation: cluster.metadata.generation.unwrap_or_default(),
         pod_template,
         pod_template_refusal: None,
-        restarted_at: Restart::of(cluster).map(|request| request.0),
+        restarted_at: choices.triggers.restarted_at.clone(),
         rotate_ca: RotateCa::of(cluster).map(|request| request.0),
         rotate_ca_without: parse_rotate_ca_without(cluster),
         platform: defaults.platform.clone(),

@@ -87,7 +87,7 @@ impl ImportStatus {
     /// Whether the member knew the cluster's present spec and restart. A failure outlives its correction.
     pub fn is_about(&self, cluster: &PostgresCluster) -> bool {
         self.observed_generation >= cluster.metadata.generation
-            && self.restarted_at == Restart::of(cluster).map(|request| request.0)
+            && Restart::of(cluster).is_none_or(|request| self.restarted_at == Some(request.0))
     }
 
     /// How much of the tables' bytes is copied. `None` until they are measured.

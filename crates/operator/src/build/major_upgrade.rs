@@ -2,11 +2,7 @@
 
 use std::time::Duration;
 
-use api::{
-    major_upgrade::{MajorUpgrade, UpgradeObstacle, UpgradeSettings, UpgradeStep},
-    names::labels,
-};
-use kube::ResourceExt as _;
+use api::major_upgrade::{MajorUpgrade, UpgradeObstacle, UpgradeSettings, UpgradeStep};
 use serde_json::json;
 
 use super::{DesiredMembers, plan::actions::Progress};
@@ -116,7 +112,7 @@ fn make_plan(
     let options =
         json!([major.max_pause, major.check_only, major.without_backup, major.accept_collation_change]);
     let options = if major.trust_roles.is_empty() { options } else { json!([options, major.trust_roles]) };
-    let attempt = observed.cluster.annotations().get(labels::UPGRADE_ATTEMPT);
+    let attempt = &cluster.choices.triggers.upgrade_attempt;
     let digest =
         short_digest(&json!([target.hash_suffix(), options, cluster.restarted_at, attempt]).to_string());
     let mut obstacles = obstacles::of_roll_out(cluster, members, target);

@@ -7,8 +7,13 @@
 
 use std::collections::BTreeMap;
 
-use api::{AgentRevision, Pinned, PostgresClusterSpec, Size, SuperuserLogin};
+use api::{
+    AgentRevision, Pinned, PostgresCluster, PostgresClusterSpec, Size, SuperuserLogin,
+    names::labels,
+    requests::{Request as _, Restart},
+};
 use k8s_openapi::api::core::v1::ConfigMap;
+use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
 use super::major_upgrade::UpgradeTarget;
@@ -50,6 +55,31 @@ pub struct Choices {
     pub upgrade: Option<UpgradeTarget>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub place: Option<Place>,
+    #[serde(flatten)]
+    pub triggers: Triggers,
+}
+
+/// The last values of the annotations whose every change starts something. They outlive the annotations, because
+/// a removal asks for nothing.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Triggers {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restarted_at: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade_attempt: Option<String>,
+}
+
+impl Triggers {
+    /// Takes over the values that `cluster` has now.
+    #[must_use]
+    pub fn updated_from(&self, cluster: &PostgresCluster) -> Self {
+        let attempt = cluster.annotations().get(labels::UPGRADE_ATTEMPT);
+        Self {
+            restarted_at: Restart::of(cluster).map(|request| request.0).or_else(|| self.restarted_at.clone()),
+            upgrade_attempt: attempt.or(self.upgrade_attempt.as_ref()).cloned(),
+        }
+    }
 }
 
 /// The permission of [`crate::reconcile::UpdateQueue`] to roll out a new default image.

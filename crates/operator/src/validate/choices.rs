@@ -19,8 +19,12 @@ use super::{
 use crate::{
     config::Defaults,
     dereference::{
-        ObservedCluster, choices::Choices, facts::template_hash, major_upgrade::ALL_CHECKS,
-        obstacle::is_agent_image_refused, pool_id::PoolId,
+        ObservedCluster,
+        choices::{Choices, Triggers},
+        facts::template_hash,
+        major_upgrade::ALL_CHECKS,
+        obstacle::is_agent_image_refused,
+        pool_id::PoolId,
     },
 };
 
@@ -40,6 +44,8 @@ pub struct EarlierChoices {
     pub working_image: Option<String>,
     /// Whether a member stays down because the chosen agent image can no longer be pulled.
     pub is_agent_lost: bool,
+    /// Unlike `choices`, these count also without data.
+    pub triggers: Triggers,
 }
 
 impl EarlierChoices {
@@ -106,6 +112,7 @@ impl EarlierChoices {
             is_login_forgotten,
             image_before_edit,
             working_image,
+            triggers: stored().map_or_else(|| derive_triggers(observed), |stored| stored.triggers),
         }
     }
 }
@@ -130,7 +137,7 @@ pub fn choose(
     earlier: &EarlierChoices,
     defaults: &Defaults,
 ) -> Result<(Choices, String), SpecRefusal> {
-    let EarlierChoices { update, image_before_edit, is_agent_lost, .. } = earlier;
+    let EarlierChoices { update, image_before_edit, is_agent_lost, triggers, .. } = earlier;
     let earlier = &major_upgrade::with_target(&cluster.spec, earlier, defaults)?;
     let upgrade = earlier.as_ref().and_then(|earlier| earlier.upgrade.clone());
     let stored_image = earlier.as_ref().and_then(|earlier| earlier.image_despite(&cluster.spec));
@@ -202,6 +209,7 @@ pub fn choose(
         grown_sizes: BTreeMap::new(),
         upgrade,
         place: None,
+        triggers: triggers.updated_from(cluster),
     };
     Ok((choices, active_image))
 }
@@ -258,7 +266,16 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
         grown_sizes: BTreeMap::new(),
         upgrade: None,
         place: None,
+        triggers: derive_triggers(observed),
     }
+}
+
+/// Without stored choices, the StatefulSet shows the last restart.
+fn derive_triggers(observed: &ObservedCluster) -> Triggers {
+    let template = observed.objects.stateful_set.as_ref().map(|set| &set.spec.template);
+    let annotations = template.and_then(|template| template.metadata.as_ref()?.annotations.as_ref());
+    let restarted_at = annotations.and_then(|all| all.get(names::labels::RESTARTED_AT)).cloned();
+    Triggers { restarted_at, upgrade_attempt: None }
 }
 
 /// Where the superuser could log in from, according to the members' settings and the note on their volumes.

@@ -171,6 +171,11 @@ fn consent_needs_a_window_no_obstacle_and_a_digest_without_an_attempt() {
     assert_eq!(validate(&it.observe(), &newer).cluster.unwrap().choices.agent_image, defaults().agent_image);
     assert_eq!(ask(&mut it, request()), (true, Step::Checking));
 
+    // Removing the two annotations grants no further attempt.
+    it.recorded = json!({"attemptedUpgrade": it.upgrade().digest});
+    it.cluster.metadata.annotations = None;
+    assert_eq!(ask(&mut it, request()), (false, Step::Failed));
+
     it.annotate("replay-shadow", "hold");
     let edit =
         json!({"imagePullPolicy": "Always", "proxy": {}, "update": {"major": {"to": 18, "maxPause": "21s"}}});

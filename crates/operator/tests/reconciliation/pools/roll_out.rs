@@ -27,6 +27,20 @@ fn standbys_go_first_then_spares_then_the_leader() {
 }
 
 #[test]
+fn removing_a_finished_restart_request_restarts_nothing() {
+    let mut it = Model::with_pools(&one_of_each());
+    it.annotate("restarted-at", "now");
+    it.settle();
+    it.deleted.clear();
+    it.cluster.metadata.annotations = None;
+    it.settle();
+    assert!(it.deleted.is_empty(), "{:?}", it.deleted);
+    it.annotate("restarted-at", "again");
+    it.settle();
+    assert!(it.deleted.iter().any(|pod| pod == "pg-0"), "{:?}", it.deleted);
+}
+
+#[test]
 fn a_change_of_one_pool_replaces_only_its_members() {
     let mut it = Model::with_pools(&one_of_each());
     let mut pools = one_of_each();
