@@ -50,6 +50,7 @@ pub(crate) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -
 }
 
 async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<()> {
+    Box::pin(start::room::make_room_for(context, &action)).await;
     match action {
         ServerAction::Initialise => Box::pin(initialise::initialise(context)).await,
         ServerAction::WipeUnrecorded => initialise::wipe_unrecorded(context).await,
@@ -77,6 +78,7 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::Prepare { members } => prepare_members::prepare_members(context, &members).await,
         ServerAction::Provision => provision::provision(context).await,
         ServerAction::OpenGate => {
+            start::room::checkpoint_if_short(context).await;
             gate::open_to_clients(context).await.inspect(|()| pause_clock::note_end(context))
         }
         ServerAction::Receive { from } => {

@@ -4,6 +4,8 @@
 //! files of an unfinished promotion are removed (P11). A primary starts only if a fresh read of the record
 //! names this life as leader, and if the control file shows the record's timeline (§4, P24).
 
+pub(super) mod room;
+
 use std::ffi::OsString;
 use std::sync::PoisonError;
 use std::time::Duration;

@@ -6,19 +6,22 @@
 //! incarnation, and counts as another member.
 #![allow(clippy::disallowed_methods, reason = "only other threads load and store the file")]
 
+use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::{Context as _, ensure};
 use ha::{Incarnation, Promise};
 use postgres::Layout;
-use postgres::files::durable_file::DurableFile;
-use postgres::files::off_thread;
+use postgres::files::durable::DurableError;
+use postgres::files::durable_file::{DurableFile, DurableFileError};
+use postgres::files::{off_thread, reserve};
 use tokio::sync::watch;
 
 /// The promise on disk, cached in memory. The cache changes only after the file has changed.
 #[derive(Debug, Clone)]
 pub(crate) struct PromiseStore {
     file: Arc<DurableFile<Promise>>,
+    layout: Arc<Layout>,
     writing: Arc<Mutex<()>>,
     current: watch::Sender<Promise>,
 }
@@ -30,15 +33,15 @@ impl PromiseStore {
     /// Fails if the file is not a valid promise, or if there is data without a promise. Creating a new
     /// promise in either case would discard the member's seals (I3).
     pub(crate) async fn open(layout: &Layout, cluster_uid: &str) -> anyhow::Result<Self> {
-        let (layout, uid) = (layout.clone(), cluster_uid.to_owned());
+        let (layout, uid) = (Arc::new(layout.clone()), cluster_uid.to_owned());
         let file = DurableFile::new(layout.promise());
-        let (file, promise) = tokio::task::spawn_blocking(move || {
+        let (file, layout, promise) = tokio::task::spawn_blocking(move || {
             let promise = load_or_create(&file, &layout, &uid)?;
-            anyhow::Ok((file, promise))
+            anyhow::Ok((file, layout, promise))
         })
         .await??;
         let (current, _) = watch::channel(promise);
-        Ok(Self { file: Arc::new(file), writing: Arc::default(), current })
+        Ok(Self { file: Arc::new(file), layout, writing: Arc::default(), current })
     }
 
     pub(crate) fn get(&self) -> Promise {
@@ -75,7 +78,16 @@ impl PromiseStore {
             before.sealed_below
         );
         ensure!(after.incarnation == before.incarnation, "the identity of a volume never changes");
-        self.file.store(&after)?;
+        match self.file.store(&after) {
+            // A member whose volume is full must still take part in an election.
+            Err(DurableFileError::Store { source: DurableError { source, .. }, .. })
+                if matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+                    && reserve::release_a_little(&self.layout).is_ok() =>
+            {
+                self.file.store(&after)?;
+            }
+            stored => stored?,
+        }
         self.current.send_replace(after.clone());
         Ok(after)
     }

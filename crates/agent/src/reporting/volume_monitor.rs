@@ -23,6 +23,7 @@ pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
         loop {
             // Read before the measurement, so that a new size is never judged by the old file system.
             let growing_size = server.growing_size();
+            server.keep_reserve().await;
             let began = Instant::now();
             server.volume.measure(&server.layout).await;
             if let Some(space) = server.volume.space() {
@@ -89,12 +90,19 @@ fn warning(space: VolumeSpace, usage: Option<VolumeUsage>, size_field: &str) -> 
     let mut text = format!("{} of the volume's {} are left", Bytes(space.free), Bytes(space.size));
     if let Some(usage) = usage {
         let _ = write!(text, "; data takes {}, WAL {}", Bytes(usage.data), Bytes(usage.wal));
+        if usage.temporary >> 20 > 0 {
+            let _ =
+                write!(text, ", temporary files of queries and logical decoding {}", Bytes(usage.temporary));
+        }
         if usage.diverged > 0 {
             let _ = write!(text, ", and diverged WAL that is kept for you {}", Bytes(usage.diverged));
         }
     }
-    let _ = write!(text, ". Raise {size_field}: PostgreSQL stops when its volume is full");
-    let others = usage.map(|it| space.size.saturating_sub(space.free + it.data + it.wal + it.diverged));
+    let is_temporary = usage.is_some_and(|usage| usage.temporary > space.size / 10);
+    let or_limit = if is_temporary { ", or limit queries with temp_file_limit" } else { "" };
+    let _ = write!(text, ". Raise {size_field}{or_limit}: PostgreSQL stops when its volume is full");
+    let others =
+        usage.map(|it| space.size.saturating_sub(space.free + it.data + it.temporary + it.wal + it.diverged));
     if let Some(others) = others.filter(|others| *others > space.size / 2).map(Bytes) {
         let _ = write!(
             text,
@@ -133,7 +141,7 @@ mod tests {
     #[test]
     fn a_warning_says_what_takes_the_space_and_what_to_do() {
         let space = VolumeSpace { size: GIB, free: 80 * MIB };
-        let usage = VolumeUsage { data: 700 * MIB, wal: 200 * MIB, diverged: 0 };
+        let usage = VolumeUsage { data: 700 * MIB, temporary: 0, wal: 200 * MIB, diverged: 0 };
         assert_eq!(
             warning(space, Some(usage), "spec.storage.size"),
             "80 MiB of the volume's 1024 MiB are left; data takes 700 MiB, WAL 200 MiB. \
@@ -141,11 +149,16 @@ mod tests {
         );
         let kept = warning(space, Some(VolumeUsage { diverged: 44 * MIB, ..usage }), "it");
         assert!(kept.contains("WAL 200 MiB, and diverged WAL that is kept for you 44 MiB. Raise"), "{kept}");
+        let sorts = warning(space, Some(VolumeUsage { temporary: 300 * MIB, ..usage }), "it");
+        assert!(
+            sorts.contains("decoding 300 MiB. Raise it, or limit queries with temp_file_limit"),
+            "{sorts}"
+        );
     }
 
     #[test]
     fn a_warning_names_other_files_that_fill_the_disk() {
-        let usage = VolumeUsage { data: 30 * MIB, wal: 20 * MIB, diverged: 0 };
+        let usage = VolumeUsage { data: 30 * MIB, temporary: 0, wal: 20 * MIB, diverged: 0 };
         let text = warning(VolumeSpace { size: 251 * GIB, free: 22 * GIB }, Some(usage), "it");
         assert!(text.contains("Other files take 228 GiB; if the volume is a directory"), "{text}");
     }

@@ -8,7 +8,7 @@ use ha::{Bootstrap, Record};
 use postgres::Layout;
 use postgres::command::controldata::{self, ControlData};
 use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED, version_of};
-use postgres::files::off_thread;
+use postgres::files::{off_thread, reserve};
 use postgres::server::rejecting_standby::has_locked_login;
 use postgres::server::session::ConnectError;
 use postgres::settings::WalRetention;
@@ -228,6 +228,16 @@ impl LocalServer {
         let size = self.usable_size(volume.size);
         let derive = if self.config.tuned { WalRetention::of_tuned_volume } else { WalRetention::of_volume };
         Some(derive(size, volume.room, segment))
+    }
+
+    /// Sets space aside for a start on a full volume. A stopped member gets none, because a clone may need it all.
+    pub(crate) async fn keep_reserve(&self) {
+        let is_running = self.postmaster.current_state().pid().is_some();
+        let Some(&segment) = self.known_segment_size.get().filter(|_| is_running) else { return };
+        let layout = self.layout.clone();
+        if let Err(error) = off_thread::run(move || reserve::keep(&layout, segment)).await {
+            tracing::debug!(error = telemetry::report(&error), "no space is set aside for a full volume");
+        }
     }
 
     /// Whether less than a tenth of the volume is left. False while that is unknown.

@@ -116,6 +116,11 @@ impl Layout {
         self.state_directory().join("rewinding.json")
     }
 
+    /// See [`crate::files::reserve`].
+    pub fn reserve(&self) -> PathBuf {
+        self.state_directory().join("reserve")
+    }
+
     /// Where a shadow keeps the WAL that it must not replay yet.
     pub fn spool(&self) -> PathBuf {
         self.volume.join("spool")

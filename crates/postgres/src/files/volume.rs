@@ -4,6 +4,7 @@ use std::fs;
 use std::io::ErrorKind;
 use std::path::Path;
 
+use crate::files::disposable;
 use crate::files::durable::{self, DurableError, list_entries};
 use crate::files::layout::Layout;
 use crate::wal::diverged_wal;
@@ -54,20 +55,26 @@ pub fn wal_bytes(layout: &Layout) -> Result<u64, DurableError> {
 pub(crate) fn bytes_below(path: &Path) -> Result<u64, DurableError> {
     let mut sum = 0;
     for (_, path) in list_entries(path, |_| true)? {
-        sum += match fs::symlink_metadata(&path) {
-            Ok(metadata) if metadata.is_dir() => bytes_below(&path)?,
-            Err(error) if error.kind() == ErrorKind::NotFound => 0,
-            other => other.map_err(DurableError::at("look at", &path))?.len(),
-        };
+        sum += bytes_of(&path)?;
     }
     Ok(sum)
+}
+
+fn bytes_of(path: &Path) -> Result<u64, DurableError> {
+    match fs::symlink_metadata(path) {
+        Ok(metadata) if metadata.is_dir() => bytes_below(path),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(0),
+        other => Ok(other.map_err(DurableError::at("look at", path))?.len()),
+    }
 }
 
 /// The bytes that each kind of data takes on the volume.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeUsage {
-    /// The data directory without its write-ahead log.
+    /// The data directory without its write-ahead log and its temporary files.
     pub data: u64,
+    /// Files of queries, temporary tables and logical decoding, which end with their sessions.
+    pub temporary: u64,
     /// Includes the spool of a shadow.
     pub wal: u64,
     /// Copies of WAL that diverged from the leader's history. They are kept until a user deletes them.
@@ -81,8 +88,12 @@ impl VolumeUsage {
         let layout = layout.clone();
         durable::run_off_thread(&layout.data(), move || {
             let wal = wal_bytes(&layout)?;
-            let data = bytes_below(&layout.data())?.saturating_sub(wal);
-            Ok(Self { data, wal: wal + bytes_below(&layout.spool())?, diverged })
+            let temporary: u64 = disposable::list_temporary(&layout)?
+                .iter()
+                .map(|path| bytes_of(path))
+                .sum::<Result<_, _>>()?;
+            let data = bytes_below(&layout.data())?.saturating_sub(wal + temporary);
+            Ok(Self { data, temporary, wal: wal + bytes_below(&layout.spool())?, diverged })
         })
         .await
     }
@@ -98,18 +109,22 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn data_wal_and_diverged_wal_are_counted_separately() {
+    async fn data_temporary_files_wal_and_diverged_wal_are_counted_separately() {
         let volume = tempfile::tempdir().unwrap();
         let layout = Layout::new(volume.path());
         for (path, bytes) in [
             (layout.data().join("base"), 100),
+            (layout.data().join("base/pgsql_tmp/pgsql_tmp7.0.fileset"), 4000),
             (layout.wal(), 20),
             (layout.diverged_data().join("pg_wal"), 3),
         ] {
             std::fs::create_dir_all(&path).unwrap();
             std::fs::write(path.join("file"), vec![0; bytes]).unwrap();
         }
-        assert_eq!(VolumeUsage::of(&layout).await.unwrap(), VolumeUsage { data: 100, wal: 20, diverged: 3 });
+        assert_eq!(
+            VolumeUsage::of(&layout).await.unwrap(),
+            VolumeUsage { data: 100, temporary: 4000, wal: 20, diverged: 3 }
+        );
         let space = VolumeSpace::of(volume.path()).unwrap();
         assert!(space.free > 0 && space.free <= space.size, "{space:?}");
     }

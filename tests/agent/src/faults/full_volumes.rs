@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
 use libtest_mimic::Trial;
+use postgres::files::durable_file::DurableFile;
 use postgres::files::volume::VolumeSpace;
 use postgres::{Binaries, Session};
 use rustix::mount::{MountFlags, mount, mount_remount};
@@ -50,6 +51,8 @@ const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
         with_own_mounts("full::both-members", &[], scenario),
+        with_own_mounts("full::heals", &[], heals_by_itself),
+        with_own_mounts("full::votes", &[], votes_on_full_volume),
         with_own_mounts("full::clone", &[], clone_without_room),
         with_own_mounts("full::shared-disk", &[], clone_on_shared_disk).with_kind("long"),
         with_own_mounts("full::reporting", pools::REPORTING, blocked_replay).with_kind("long"),
@@ -106,6 +109,65 @@ fn set_ballast(volume: &Path, is_full: bool) -> anyhow::Result<()> {
     let mut ballast = std::io::repeat(0).take(if is_full { space.free - space.size / 12 } else { 0 });
     std::io::copy(&mut ballast, &mut std::fs::File::create(volume.join("ballast"))?)?;
     Ok(())
+}
+
+/// Writes a file until the volume is full.
+fn fill_with(path: &Path) -> anyhow::Result<()> {
+    let written = std::io::copy(&mut std::io::repeat(0).take(1 << 30), &mut std::fs::File::create(path)?);
+    anyhow::ensure!(written.is_err_and(|error| error.kind() == std::io::ErrorKind::StorageFull), "not full");
+    Ok(())
+}
+
+/// A lone member crashes on a full volume three times. It has no reserve while a query's temporary files and an
+/// unlogged table take the space, and nothing but its reserve and old WAL in the end.
+async fn heals_by_itself(cluster: &TestCluster) -> anyhow::Result<()> {
+    const WRITE_UNLOGGED: &str =
+        "CREATE UNLOGGED TABLE public.cache AS SELECT repeat('x', 1000) FROM generate_series(1, 50000)";
+    let member = cluster.member("pg-0");
+    let layout = &member.layout;
+    mount("tmpfs", layout.volume(), "tmpfs", MOUNT_FLAGS, SMALL)?;
+    cluster.apply_settings(DEFAULT_SETTINGS);
+    member.start();
+    wait_for_rows(cluster, 1).await?;
+    let crash_and_return = async |filler: &Path, has_reserve: bool| {
+        until("the reserve", || layout.reserve().exists()).await?;
+        member.kill();
+        if !has_reserve {
+            std::fs::remove_file(layout.reserve())?;
+        }
+        fill_with(filler)?;
+        let rows = cluster.writer.acknowledged();
+        member.start();
+        wait_for_rows(cluster, rows + 3).await.with_context(|| format!("full of {}", filler.display()))
+    };
+    let (temporary, ballast) = (layout.data().join("base/pgsql_tmp"), layout.volume().join("ballast"));
+    std::fs::create_dir_all(&temporary)?;
+    crash_and_return(&temporary.join("pgsql_tmp1.0"), false).await?;
+
+    Session::open(layout, TIMEOUT).await?.batch("write a cache", WRITE_UNLOGGED).await?;
+    crash_and_return(&ballast, false).await?;
+
+    crash_and_return(&layout.volume().join("more ballast"), true).await?;
+    anyhow::ensure!(member.log(true).contains("a checkpoint removes old WAL"), "clients came first");
+    cluster.writer.verify_rows(layout, None).await
+}
+
+/// A running standby's volume is full, as with a large query. It must still store its vote.
+async fn votes_on_full_volume(cluster: &TestCluster) -> anyhow::Result<()> {
+    let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
+    mount("tmpfs", standby.layout.volume(), "tmpfs", MOUNT_FLAGS, SMALL)?;
+    cluster.apply_settings(DEFAULT_SETTINGS);
+    leader.start();
+    wait_for_rows(cluster, 1).await?;
+    standby.start();
+    until("the standby", || has_standby(cluster)).await?;
+    until("the reserve", || standby.layout.reserve().exists()).await?;
+    let epoch = cluster.record().context("there is no record")?.epoch;
+    leader.kill();
+    fill_with(&standby.layout.volume().join("ballast"))?;
+    leader.start();
+    let promise = DurableFile::<ha::Promise>::new(standby.layout.promise());
+    until("a newer promise", || promise.load().ok().flatten().is_some_and(|it| it.sealed_below > epoch)).await
 }
 
 /// A standby has to be cloned again, and its volume cannot hold two copies. It must delete its old copy.
