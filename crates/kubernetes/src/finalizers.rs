@@ -1,13 +1,17 @@
 //! Adds and removes finalizers.
 
 use k8s_openapi::{api::core::v1::Namespace, apimachinery::pkg::apis::meta::v1::ObjectMeta};
-use kube::api::{Patch, PatchParams};
+use kube::{
+    api::{Patch, PatchParams},
+    core::PartialObjectMeta,
+};
 use serde_json::json;
 
 use crate::{
     apply::FieldManager,
     call::{CallError, Calls, ErrorClass, Object},
     checked_api::CheckedApi,
+    guarded::Guarded,
 };
 
 impl Calls {
@@ -30,9 +34,9 @@ impl Calls {
             "uid": object.uid, "resourceVersion": object.resource_version, "finalizers": finalizers,
         }}));
         let params = PatchParams::apply(FieldManager::OPERATOR.as_str());
-        let api = self.api::<K>(object.namespace.as_deref().unwrap_or_default());
+        let api = self.api::<Guarded<PartialObjectMeta<K>>>(object.namespace.as_deref().unwrap_or_default());
         let name = object.name.as_deref().unwrap_or_default();
-        match self.send("set finalizers", api.patch_metadata(name, &params, &patch)).await {
+        match self.send("set finalizers", api.patch(name, &params, &patch)).await {
             Err(error) if error.class() != ErrorClass::NotFound => Err(error),
             _ => Ok(()),
         }

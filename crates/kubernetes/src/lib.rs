@@ -18,6 +18,7 @@ pub mod delete;
 pub mod endpoint_slices;
 pub mod events;
 mod finalizers;
+mod guarded;
 pub mod labels;
 #[cfg(target_os = "linux")]
 pub mod leader_election;
@@ -39,3 +40,4 @@ mod samples;
 pub use apply::FieldManager;
 pub use call::{CallError, Calls, ErrorClass, Object, bounded};
 pub use checked_api::{CheckedApi, InvalidName, check_name};
+pub use guarded::{Guarded, Unreadable};

@@ -3,6 +3,7 @@
 use crate::{
     apply::FieldManager,
     call::{CallError, Calls, Object},
+    guarded::Guarded,
 };
 use kube::api::{Patch, PatchParams};
 use serde::Serialize;
@@ -22,7 +23,7 @@ impl Calls {
         manager: FieldManager,
         object: &K,
         status: &impl Serialize,
-    ) -> Result<K, CallError> {
+    ) -> Result<Guarded<K>, CallError> {
         self.apply_status_at(manager, object, None, status).await
     }
 
@@ -32,7 +33,7 @@ impl Calls {
         manager: FieldManager,
         object: &K,
         status: &impl Serialize,
-    ) -> Result<K, CallError> {
+    ) -> Result<Guarded<K>, CallError> {
         let unread = CallError::Incomplete { call: "apply status", field: "resourceVersion" };
         let version = object.meta().resource_version.as_deref().ok_or(unread)?;
         self.apply_status_at(manager, object, Some(version), status).await
@@ -44,7 +45,7 @@ impl Calls {
         object: &K,
         version: Option<&str>,
         status: &impl Serialize,
-    ) -> Result<K, CallError> {
+    ) -> Result<Guarded<K>, CallError> {
         const CALL: &str = "apply status";
         let (namespace, name) = crate::call::namespace_and_name(CALL, object)?;
         let mut metadata = json!({"name": name, "namespace": namespace});
@@ -61,7 +62,7 @@ impl Calls {
             "status": status,
         });
         let params = PatchParams::apply(manager.as_str()).force();
-        let api = self.api::<K>(&namespace);
+        let api = self.api::<Guarded<K>>(&namespace);
         self.send(CALL, api.patch_status(&name, &params, &Patch::Apply(&body))).await
     }
 
@@ -71,12 +72,12 @@ impl Calls {
         manager: FieldManager,
         object: &K,
         field: &str,
-    ) -> Result<K, CallError> {
+    ) -> Result<Guarded<K>, CallError> {
         const CALL: &str = "patch status";
         let (namespace, name) = crate::call::namespace_and_name(CALL, object)?;
         let body =
             json!({"metadata": {"resourceVersion": object.meta().resource_version}, "status": {field: null}});
-        let (api, params) = (self.api::<K>(&namespace), PatchParams::apply(manager.as_str()));
+        let (api, params) = (self.api::<Guarded<K>>(&namespace), PatchParams::apply(manager.as_str()));
         self.send(CALL, api.patch_status(&name, &params, &Patch::Merge(&body))).await
     }
 }

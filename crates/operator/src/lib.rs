@@ -28,6 +28,7 @@ pub mod runner;
 mod settings_entry;
 mod site;
 pub mod status;
+mod unreadable;
 pub mod validate;
 pub mod watches;
 mod writes;

@@ -18,9 +18,13 @@ use kube::{
     Api, Client, ResourceExt as _,
     runtime::{WatchStreamExt as _, watcher},
 };
-use kubernetes::{CallError, Calls, Object, delete::Deletion};
+use kubernetes::{CallError, Calls, delete::Deletion};
 
-use crate::{metrics::ReconcileMetrics, runner::Reconciliation};
+use crate::{
+    metrics::ReconcileMetrics,
+    runner::Reconciliation,
+    unreadable::{self, CustomResource},
+};
 
 /// How often a namespaced operator polls its Namespace objects. A Role cannot grant a watch on them.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -99,13 +103,13 @@ async fn end_pods(calls: &Calls, namespace: &str) -> Result<(), CallError> {
     Ok(())
 }
 
-async fn remove_finalizer<K: Object>(
+async fn remove_finalizer<K: CustomResource>(
     calls: &Calls,
     namespace: &str,
     finalizer: &str,
     applies: impl Fn(&K) -> bool,
 ) -> Result<(), CallError> {
-    let mut objects = calls.list::<K>(namespace, "").await?;
+    let mut objects = unreadable::list::<K>(calls, namespace).await?;
     objects.retain(applies);
     try_join_all(objects.iter().map(|it| calls.set_finalizer::<K>(it.meta(), finalizer, false)))
         .await

@@ -15,6 +15,7 @@ use kube::{
     Client, ResourceExt as _,
     runtime::{Controller, controller::Action},
 };
+use kubernetes::Guarded;
 
 use crate::{
     apply::{ApplyOutcome, apply, renew_certificates},
@@ -162,21 +163,25 @@ fn schedule_next(
 
 /// Limits how many clusters are reconciled at once, and for how long.
 async fn reconcile_in_slot(object: &Root, context: &ReconcileContext) -> Result<Action, Error> {
-    let cached = object.0.as_ref().map_err(|invalid| Error::Unreadable(invalid.error.clone()))?;
-    let uid = cached.uid().unwrap_or_default();
-    if let Some(rest) = context.election_pauses.remaining(&uid, Switchover::of(cached).is_some()) {
+    let (cached, uid) = (object.0.as_ref().ok(), object.uid().unwrap_or_default());
+    if let Some(rest) = context.election_pauses.remaining(&uid, cached.and_then(Switchover::of).is_some()) {
         return Ok(Action::requeue(rest));
     }
     // Read the cluster again. The cached spec may be stale, and applying it would undo a newer spec.
-    let (namespace, name) = (cached.namespace().unwrap_or_default(), cached.name_any());
-    let read = || context.calls().get::<PostgresCluster>(&namespace, &name).map_err(Error::Dereference);
-    if !cached.has_written_status()
-        && let Some(new) = read().await?.filter(|latest| !latest.has_written_status())
+    let (namespace, name) = (object.namespace().unwrap_or_default(), object.name_any());
+    let read = || context.calls().get::<Root>(&namespace, &name).map_err(Error::Dereference);
+    if cached.is_some_and(|cached| !cached.has_written_status())
+        && let Some(Guarded(Ok(new))) = read().await?
+        && !new.has_written_status()
     {
         Box::pin(report_queued(context.calls(), &new)).await.map_err(Error::Status)?;
     }
     let Ok(_permit) = context.reconcile_slots.acquire().await else { return Ok(Action::await_change()) };
     let Some(cluster) = read().await? else { return Ok(Action::await_change()) };
+    let cluster = match cluster.0 {
+        Ok(cluster) => cluster,
+        Err(unreadable) => return with_timeout(checks::refuse_unreadable(unreadable, context)).await,
+    };
     let result = with_timeout(reconcile_cluster(&cluster, context)).await;
     let has_ended_early = matches!(result, Err(Error::Dereference(_) | Error::Delete(_) | Error::Timeout(_)));
     if has_ended_early && cluster.metadata.deletion_timestamp.is_none() {

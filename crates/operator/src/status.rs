@@ -98,6 +98,27 @@ pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(
     calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await.map(drop)
 }
 
+/// Refuses a cluster that cannot be parsed. The operator does not observe its members, so `Ready` is unknown.
+pub async fn report_unreadable(calls: &Calls, outline: &PostgresCluster, why: &str) -> Result<(), CallError> {
+    let mut status = outline.status.as_ref().map_or_default(operators_part);
+    let refused = |type_, is_true| WantedCondition::new(type_, is_true, reasons::REFUSED, why);
+    let wanted = vec![
+        WantedCondition { status: None, ..refused(types::READY, false) },
+        refused(types::SPEC_VALID, false),
+        refused(types::STALLED, true),
+    ];
+    let new = merge(&status.conditions, wanted, outline.metadata.generation, Timestamp::now());
+    status
+        .conditions
+        .retain(|old| old.type_ != types::RECONCILING && new.iter().all(|it| it.type_ != old.type_));
+    status.conditions.extend(new);
+    status.observed_generation = outline.metadata.generation;
+    if differs(outline.status.as_ref(), &status) {
+        calls.apply_status(FieldManager::OPERATOR_STATUS, outline, &status).await?;
+    }
+    Ok(())
+}
+
 /// Says what the deletion of a cluster waits for. Removes the conditions that describe its running members.
 pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str) -> Result<(), CallError> {
     let mut status = cluster.status.as_ref().map_or_default(operators_part);

@@ -23,15 +23,16 @@ use k8s_openapi::api::{
 };
 use kube::{
     Api, Client, Resource, ResourceExt as _,
-    core::{DeserializeGuard, NamespaceResourceScope, PartialObjectMeta},
+    core::{NamespaceResourceScope, PartialObjectMeta},
     runtime::{Controller, reflector::ObjectRef, watcher},
 };
+use kubernetes::Guarded;
 
-/// With `DeserializeGuard`, one unparsable PostgresCluster does not break the watch for all clusters.
-pub type Root = DeserializeGuard<PostgresCluster>;
+/// With `Guarded`, one unparsable PostgresCluster does not break the watch for all clusters.
+pub type Root = Guarded<PostgresCluster>;
 
 /// The controllers for backups and databases watch only the metadata of clusters.
-pub type ClusterMetadata = PartialObjectMeta<PostgresCluster>;
+pub type ClusterMetadata = Guarded<PartialObjectMeta<PostgresCluster>>;
 
 /// The namespace and name of a cluster.
 pub type ClusterKey = (String, String);

@@ -12,12 +12,12 @@ use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
-use kubernetes::CheckedApi;
+use kubernetes::{CheckedApi, Guarded};
 use serde_json::{Value, json};
 
 use crate::cli::{ClusterName, ConnectionFlags};
-use crate::members;
 use crate::rights::{CallError, Right};
+use crate::{members, terminal};
 
 pub(crate) struct Connection {
     pub(crate) client: Client,
@@ -41,8 +41,8 @@ impl Connection {
         Ok(Self { client: login::log_in(config).await?, flags })
     }
 
-    /// The cluster of this name, or all clusters. Fails if there is none.
-    pub(crate) async fn clusters(&self, wanted: &ClusterName) -> Result<Vec<Cluster>> {
+    /// The cluster of this name, or all clusters. Fails if there is none, or none that can be read.
+    pub(crate) async fn clusters(&self, wanted: &ClusterName) -> Result<FoundClusters> {
         let (api, place, right) = if self.flags.all_namespaces {
             (
                 CheckedApi::all(self.client.clone()),
@@ -57,7 +57,9 @@ impl Connection {
                 "list postgresclusters",
             )
         };
-        let mut found: Vec<PostgresCluster> = match Right(right).call(api.list(&ListParams::default())).await
+        let mut found: Vec<Guarded<PostgresCluster>> = match Right(right)
+            .call(api.list(&ListParams::default()))
+            .await
         {
             Err(CallError::Refused(_, status)) if status.code == 404 => {
                 bail!(
@@ -71,9 +73,10 @@ impl Connection {
             "there is no PostgresCluster in {place}; choose one with -n, or search all with -A"
         );
         if let Some(name) = &wanted.name {
-            let names: Vec<String> = found.iter().map(PostgresCluster::name_any).collect();
+            let names: Vec<String> = found.iter().map(Guarded::name_any).collect();
             if !names.contains(name)
-                && let Some(cluster) = found.iter().find(|it| members::names(it).contains(name))
+                && let Some(cluster) =
+                    found.iter().flat_map(|it| &it.0).find(|it| members::names(it).contains(name))
             {
                 bail!(
                     "{name} is a member; name its cluster, {}, and see --help for options that take a member",
@@ -88,11 +91,17 @@ impl Connection {
                 found.iter().map(|it| (it.namespace(), api::names::restore_drill(&it.name_any()))).collect();
             found.retain(|it| !drills.contains(&(it.namespace(), it.name_any())));
         }
-        Ok(found.into_iter().map(|object| Cluster { client: self.client.clone(), object }).collect())
+        let (readable, unreadable) = separate_unreadable(found);
+        ensure!(!readable.is_empty(), "{}", unreadable.join("; "));
+        let readable = readable.into_iter().map(|object| Cluster::new(self.client.clone(), object));
+        Ok(FoundClusters { readable: readable.collect(), unreadable })
     }
 
     pub(crate) async fn cluster(&self, wanted: &ClusterName) -> Result<Cluster> {
-        only(self.clusters(wanted).await?)
+        let FoundClusters { readable, unreadable } = self.clusters(wanted).await?;
+        // The user may mean the unreadable one.
+        ensure!(unreadable.is_empty(), "there are several clusters, so name one; {}", unreadable.join("; "));
+        only(readable)
     }
 
     /// A member, if there is one, makes the cluster's name optional.
@@ -107,13 +116,38 @@ impl Connection {
     }
 
     pub(crate) async fn cluster_of_member(&self, member: &str) -> Result<Cluster> {
-        let mut clusters = self.clusters(&ClusterName { name: None }).await?;
+        let mut clusters = self.clusters(&ClusterName { name: None }).await?.readable;
         let all: Vec<String> = clusters.iter().flat_map(|cluster| members::names(&cluster.object)).collect();
         ensure!(!all.is_empty(), "there is no member {member}, because every cluster here is stopped");
         ensure_known("member", member, &all)?;
         clusters.retain(|cluster| members::names(&cluster.object).iter().any(|name| name == member));
         only(clusters)
     }
+}
+
+pub(crate) struct FoundClusters {
+    pub(crate) readable: Vec<Cluster>,
+    /// What is wrong with each of the others.
+    pub(crate) unreadable: Vec<String>,
+}
+
+/// Returns the readable objects, and what is wrong with each of the others.
+fn separate_unreadable<K: kube::Resource<DynamicType = ()>>(
+    objects: Vec<Guarded<K>>,
+) -> (Vec<K>, Vec<String>) {
+    let (mut readable, mut unreadable) = (Vec::new(), Vec::new());
+    for object in objects {
+        let name =
+            format!("{} {} -n {}", K::kind(&()), object.name_any(), object.namespace().unwrap_or_default());
+        match object.0 {
+            Ok(object) => readable.push(object),
+            Err(why) => unreadable.push(format!(
+                "the {name} cannot be read ({}); correct it with kubectl edit, or upgrade the plugin",
+                why.reason
+            )),
+        }
+    }
+    (readable, unreadable)
 }
 
 fn only(mut clusters: Vec<Cluster>) -> Result<Cluster> {
@@ -167,6 +201,19 @@ impl Cluster {
         K: kube::Resource<Scope = k8s_openapi::NamespaceResourceScope, DynamicType = ()>,
     {
         CheckedApi::namespaced(self.client.clone(), &self.namespace())
+    }
+
+    /// Lists the custom resources of one kind in the cluster's namespace. Warns of those that cannot be read.
+    pub(crate) async fn list_readable<K: kubernetes::Object>(
+        &self,
+        right: Right,
+    ) -> Result<Vec<K>, CallError> {
+        let all = right.call(self.api::<Guarded<K>>().list(&ListParams::default())).await?;
+        let (readable, unreadable) = separate_unreadable(all.items);
+        for why in &unreadable {
+            terminal::warn(why);
+        }
+        Ok(readable)
     }
 
     pub(crate) fn beside(&self, object: PostgresCluster) -> Self {

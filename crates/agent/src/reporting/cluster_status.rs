@@ -10,7 +10,7 @@ use ha::{Announcement, Instant, MemberName, Peer, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
 use kubernetes::pods::PodFacts;
-use kubernetes::{Calls, FieldManager};
+use kubernetes::{Calls, FieldManager, Guarded};
 
 use crate::peers::MemberNotes;
 use crate::peers::peer_presence::is_present;
@@ -167,8 +167,11 @@ pub(crate) async fn read_status(
     calls: &Calls,
     own_pod: &PodIdentity,
 ) -> anyhow::Result<PostgresClusterStatus> {
-    let read: PostgresCluster = calls.get_status(&own_pod.namespace, &own_pod.cluster).await?;
-    Ok(read.status.unwrap_or_default())
+    let read: Guarded<PostgresCluster> = calls.get_status(&own_pod.namespace, &own_pod.cluster).await?;
+    match read.0 {
+        Ok(cluster) => Ok(cluster.status.unwrap_or_default()),
+        Err(unreadable) => unreadable.status().ok_or_else(|| anyhow::anyhow!(unreadable.reason)),
+    }
 }
 
 pub(crate) async fn apply_agent_status(

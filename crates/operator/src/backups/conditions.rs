@@ -39,6 +39,16 @@ pub(super) fn with_conditions(
     PostgresBackupStatus { observed_generation, conditions, ..status }
 }
 
+/// The status of an object that cannot be read. It keeps its phase, which its correction would not bring back.
+pub(super) fn refused(object: &PostgresBackup, why: String, now: Timestamp) -> PostgresBackupStatus {
+    let (before, observed_generation) =
+        (object.status.clone().unwrap_or_default(), object.metadata.generation);
+    let wanted = [(types::READY, false), (types::STALLED, true)]
+        .map(|(type_, is_true)| WantedCondition::new(type_, is_true, reasons::REFUSED, &why));
+    let conditions = merge(&before.conditions, wanted.into(), observed_generation, now);
+    PostgresBackupStatus { observed_generation, conditions, message: Some(why), ..before }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

@@ -6,13 +6,14 @@ use api::PostgresBackup;
 use futures::{TryFutureExt as _, future::BoxFuture};
 use kube::{
     Client, ResourceExt as _,
-    core::DeserializeGuard,
     runtime::{Controller, controller::Action, reflector::ObjectRef, watcher},
 };
+use kubernetes::Guarded;
 
 use super::reconcile::{BackupsContext, Error, reconcile, reconcile_backups};
 use crate::{
     runner::{Reconciler, with_timeout},
+    unreadable,
     watches::{ClusterKey, ClusterMetadata, scoped},
 };
 
@@ -24,14 +25,14 @@ impl Reconciler for BackupsContext {
     fn watch(self: &Arc<Self>, client: &Client, namespace: Option<&str>) -> Controller<ClusterMetadata> {
         let config = watcher::Config::default();
         let of_backups = Arc::clone(self);
-        let backups = move |backup: DeserializeGuard<PostgresBackup>| {
-            let backup = backup.0.ok()?;
-            let key = (backup.namespace()?, backup.spec.cluster.name);
+        let backups = move |backup: Guarded<PostgresBackup>| {
+            let backup = unreadable::or_outline(&backup)?;
+            let key = (backup.namespace()?, backup.spec.cluster.name.clone());
             of_backups.idle().remove(&key);
             Some(ObjectRef::<ClusterMetadata>::new(&key.1).within(&key.0))
         };
         Controller::new(scoped::<ClusterMetadata>(client, namespace), config.clone()).watches(
-            scoped::<DeserializeGuard<PostgresBackup>>(client, namespace),
+            scoped::<Guarded<PostgresBackup>>(client, namespace),
             config,
             backups,
         )

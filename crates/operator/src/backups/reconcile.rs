@@ -12,18 +12,20 @@ use api::{
     names,
 };
 use jiff::Timestamp;
-use kube::{ResourceExt as _, runtime::controller::Action};
-use kubernetes::{CallError, Calls, ErrorClass, FieldManager, delete::Deletion, events::EventRecorder};
+use kube::{Resource as _, ResourceExt as _, runtime::controller::Action};
+use kubernetes::{
+    CallError, Calls, ErrorClass, FieldManager, Guarded, delete::Deletion, events::EventRecorder,
+};
 
 use super::{
-    conditions::with_conditions,
+    conditions::{refused, with_conditions},
     drill::continue_drill,
     plan::{BackupPlan, make_plan},
 };
 use crate::{
     metrics::ReconcileMetrics,
     runner::{TimedOut, with_timeout},
-    settings_entry,
+    settings_entry, unreadable,
     watches::{ClusterKey, ClusterMetadata},
     writes,
 };
@@ -60,7 +62,7 @@ impl BackupsContext {
 
 pub(super) async fn reconcile(cluster: &ClusterMetadata, context: &BackupsContext) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
-    let generation = cluster.metadata.generation;
+    let generation = cluster.meta().generation;
     if context.idle().get(&key) == Some(&generation) {
         return Ok(Action::await_change());
     }
@@ -82,15 +84,18 @@ pub async fn reconcile_backups(
     name: &str,
 ) -> Result<Option<Action>, Error> {
     let calls = &context.calls;
-    let cluster = calls.get::<PostgresCluster>(namespace, name).await?;
-    let mut objects = calls.list::<PostgresBackup>(namespace, "").await?;
+    let cluster = calls.get::<Guarded<PostgresCluster>>(namespace, name).await?;
+    let mut objects = unreadable::list::<PostgresBackup>(calls, namespace).await?;
     objects.retain(|object| object.spec.cluster.name == name);
+    let mut objects = refuse_unreadable(calls, objects).await;
     // The oldest request is served first.
     objects.sort_by_key(|object| (object.creation_timestamp(), object.uid()));
     let Some(cluster) = cluster else {
         report_missing_cluster(calls, &objects, namespace, name).await?;
         return Ok(Some(Action::await_change()));
     };
+    // An unreadable cluster is refused in its own status, and its correction triggers the next reconciliation.
+    let Guarded(Ok(cluster)) = cluster else { return Ok(Some(Action::await_change())) };
     let had_drills = cluster.status.as_ref().is_some_and(|status| status.restore_drill.is_some());
     if objects.is_empty() && cluster.spec.backup.is_none() && !had_drills {
         return Ok(None);
@@ -107,6 +112,28 @@ pub async fn reconcile_backups(
         Some(next.map_or(SETTINGS_RETRY_INTERVAL, |next| next.min(SETTINGS_RETRY_INTERVAL)))
     };
     Ok(Some(next.map_or_else(Action::await_change, Action::requeue)))
+}
+
+/// Returns the readable objects. The others must not hold them up, so a failed refusal is only logged.
+async fn refuse_unreadable(calls: &Calls, objects: Vec<PostgresBackup>) -> Vec<PostgresBackup> {
+    let mut readable = Vec::new();
+    for object in objects {
+        let Some(why) = unreadable::refusal(&object.metadata) else {
+            readable.push(object);
+            continue;
+        };
+        let status = refused(&object, why, Timestamp::now());
+        if object.status.as_ref() != Some(&status)
+            && let Err(error) = write_status(calls, &object, &status).await
+        {
+            tracing::warn!(
+                backup = object.name_any(),
+                error = error.message(),
+                "cannot refuse a PostgresBackup"
+            );
+        }
+    }
+    readable
 }
 
 /// Returns whether the open requests are in the members' settings.

@@ -49,8 +49,10 @@ pub(super) fn refusals(
 ) -> HashMap<String, ResourceRefusal> {
     let (mut requested, mut refusals) = (RequestedNames::default(), HashMap::new());
     for resource in resources {
-        if let Err(refusal) =
-            requested.check(cluster, resource).and_then(|()| check_agents(cluster, resource))
+        if let Err(refusal) = requested
+            .check(cluster, resource)
+            .and_then(|()| check_readable(resource))
+            .and_then(|()| check_agents(cluster, resource))
             && !resource.is_deleted()
         {
             refusals.insert(resource.uid().to_owned(), refusal);
@@ -66,6 +68,10 @@ pub(super) fn refusals(
         }
     }
     refusals
+}
+
+fn check_readable(resource: &Resource) -> Result<(), ResourceRefusal> {
+    crate::unreadable::refusal(&resource.metadata).map(ResourceRefusal::of_invalid_spec).map_or(Ok(()), Err)
 }
 
 /// Any member can become the leader, and an older agent would report success for fields that it ignores. It

@@ -11,10 +11,11 @@ use api::{
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::Secret;
 use kube::{
-    Client, Resource, ResourceExt as _,
-    core::{DeserializeGuard, PartialObjectMeta},
+    Client, ResourceExt as _,
+    core::PartialObjectMeta,
     runtime::{Controller, controller::Action, reflector::ObjectRef, watcher},
 };
+use kubernetes::Guarded;
 
 use super::{
     context::DatabasesContext,
@@ -22,6 +23,7 @@ use super::{
 };
 use crate::{
     runner::{Reconciler, with_timeout},
+    unreadable::{self, CustomResource},
     watches::{ClusterKey, ClusterMetadata, scoped},
 };
 
@@ -53,12 +55,8 @@ impl Reconciler for DatabasesContext {
             (secret.name_any() == names::app_secret(cluster)).then_some(of)
         };
         Controller::new(scoped::<ClusterMetadata>(client, namespace), config.clone())
-            .watches(scoped::<DeserializeGuard<PostgresRole>>(client, namespace), config.clone(), roles)
-            .watches(
-                scoped::<DeserializeGuard<PostgresDatabase>>(client, namespace),
-                config.clone(),
-                databases,
-            )
+            .watches(scoped::<Guarded<PostgresRole>>(client, namespace), config.clone(), roles)
+            .watches(scoped::<Guarded<PostgresDatabase>>(client, namespace), config.clone(), databases)
             .watches(
                 scoped::<PartialObjectMeta<Secret>>(client, namespace),
                 config.clone().labels(labels::DATABASES),
@@ -83,12 +81,12 @@ impl Reconciler for DatabasesContext {
 }
 
 /// Returns a watch mapper that remembers which cluster a resource refers to, and queues that cluster.
-fn note_references<K: Resource<DynamicType = ()> + 'static>(
+fn note_references<K: CustomResource>(
     context: Arc<DatabasesContext>,
     cluster: impl Fn(&K) -> ClusterReference + Send + Sync + 'static,
-) -> impl Fn(DeserializeGuard<K>) -> Option<ObjectRef<ClusterMetadata>> + Send + Sync + 'static {
+) -> impl Fn(Guarded<K>) -> Option<ObjectRef<ClusterMetadata>> + Send + Sync + 'static {
     move |resource| {
-        let resource = resource.0.ok()?;
+        let resource = unreadable::or_outline(&resource)?;
         note_reference(&context, resource.namespace(), cluster(&resource))
     }
 }

@@ -11,7 +11,7 @@ use api::{
 };
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{ResourceExt as _, runtime::controller::Action};
-use kubernetes::{CallError, Calls, ErrorClass, check_name, delete::Deletion, events::Severity};
+use kubernetes::{CallError, Calls, ErrorClass, Guarded, check_name, delete::Deletion, events::Severity};
 
 use super::{
     admission::{is_allowed, members_support},
@@ -79,7 +79,7 @@ pub async fn reconcile_resources(
 ) -> Result<Option<Action>, Error> {
     let _only_round = context.round_locks.of(namespace, name).lock_owned().await;
     let mut round = Round { context, namespace, cluster: name, failures: Failures::default() };
-    let Some(cluster) = context.calls.get::<PostgresCluster>(namespace, name).await? else {
+    let Some(cluster) = context.calls.get::<Guarded<PostgresCluster>>(namespace, name).await? else {
         Box::pin(round.report_missing_cluster(from)).await?;
         // Only an error makes the controller try a missing cluster again.
         return round
@@ -87,6 +87,8 @@ pub async fn reconcile_resources(
             .into_first()
             .map_or(Ok(Some(Action::await_change())), |error| Err(error.into()));
     };
+    // An unreadable cluster is refused in its own status, and its correction triggers the next round.
+    let Guarded(Ok(cluster)) = cluster else { return Ok(Some(Action::await_change())) };
     let action = Box::pin(round.reconcile(&cluster, from)).await?;
     Ok(round.failures.into_first().map_or(action, |_| Some(Action::requeue(Failures::INTERVAL))))
 }
@@ -357,8 +359,8 @@ impl Round<'_> {
         let others = from.iter().map(String::as_str).filter(|other| *other != namespace);
         for place in std::iter::once(namespace).chain(others).filter(|place| check_name(place).is_ok()) {
             let both = tokio::try_join!(
-                calls.list::<PostgresRole>(place, ""),
-                calls.list::<PostgresDatabase>(place, "")
+                crate::unreadable::list::<PostgresRole>(calls, place),
+                crate::unreadable::list::<PostgresDatabase>(calls, place)
             );
             let (some, more) = match both {
                 Err(error) if place != namespace => {

@@ -21,7 +21,11 @@ pub(super) async fn read(
         backup.is_some_and(|backup| backup.cluster_uid == *directory)
             && (has_time || cluster.may_have_stopped_unarchived())
     };
-    Ok(calls.list::<PostgresCluster>(namespace, "").await?.into_iter().find(writes_there).map(Box::new))
+    Ok(crate::unreadable::list::<PostgresCluster>(calls, namespace)
+        .await?
+        .into_iter()
+        .find(writes_there)
+        .map(Box::new))
 }
 
 pub(super) async fn read_backup(

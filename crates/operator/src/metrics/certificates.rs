@@ -10,7 +10,7 @@ use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
 use super::clusters::is_exported;
-use crate::{build::certificates::stored::CertificateExpiry, watches::Root};
+use crate::{build::certificates::stored::CertificateExpiry, unreadable::or_outline, watches::Root};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct ExpiryGauge(Arc<Mutex<KnownExpiries>>);
@@ -55,7 +55,7 @@ impl EncodeMetric for ExpiryGauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         let known = self.lock();
         let clusters: Vec<_> = known.caches.iter().flat_map(Store::state).collect();
-        for cluster in clusters.iter().filter_map(|it| it.0.as_ref().ok()).filter(|it| is_exported(it)) {
+        for cluster in clusters.iter().filter_map(|it| or_outline(it)).filter(|it| is_exported(it)) {
             for expiry in cluster.uid().and_then(|uid| known.by_uid.get(&uid)).into_iter().flatten() {
                 let labels = [
                     ("certificate", expiry.certificate.to_owned()),

@@ -9,7 +9,7 @@ use kube::runtime::reflector::Store;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
-use crate::watches::Root;
+use crate::{unreadable::or_outline, watches::Root};
 
 /// The labels of a cluster's series, beside its namespace and name.
 pub(super) type Describe = fn(&PostgresCluster) -> Vec<Vec<(&'static str, String)>>;
@@ -57,11 +57,11 @@ impl EncodeMetric for ClusterGauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
         for (store, describe) in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
             let clusters = store.state();
-            for cluster in clusters.iter().filter_map(|it| it.0.as_ref().ok()).filter(|it| is_exported(it)) {
+            for cluster in clusters.iter().filter_map(|it| or_outline(it)).filter(|it| is_exported(it)) {
                 // Members can write to the status, and the encoder escapes nothing.
                 let is_word =
                     |(_, value): &(&str, String)| value.chars().all(|it| it.is_ascii_alphanumeric());
-                for mut labels in describe(cluster).into_iter().filter(|labels| labels.iter().all(is_word)) {
+                for mut labels in describe(&cluster).into_iter().filter(|labels| labels.iter().all(is_word)) {
                     labels.push(("namespace", cluster.namespace().unwrap_or_default()));
                     labels.push(("postgres_cluster", cluster.name_any()));
                     encoder.encode_family(&labels)?.encode_gauge(&1_i64)?;

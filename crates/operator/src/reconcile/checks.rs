@@ -22,7 +22,8 @@ use crate::{
         self, Restoration,
         outdated::{self, RecordCheck},
     },
-    status::report_deletion,
+    status::{report_deletion, report_unreadable},
+    unreadable,
 };
 
 const UNTIL_NEXT_DELETION_STEP: Duration = Duration::from_secs(5);
@@ -65,6 +66,22 @@ pub(super) async fn check_deletion(
         .await
         .map_err(Error::Delete)?;
     Ok(Some(Action::requeue(Duration::ZERO)))
+}
+
+/// All that happens to a cluster that cannot be parsed: it is refused in its status, or its deletion goes on.
+pub(super) async fn refuse_unreadable(
+    object: Box<kubernetes::Unreadable>,
+    context: &ReconcileContext,
+) -> Result<Action, Error> {
+    let error = Error::Unreadable(object.reason.clone());
+    let object = kubernetes::Guarded::<PostgresCluster>(Err(object));
+    let Some(outline) = unreadable::or_outline(&object) else { return Err(error) };
+    if outline.metadata.deletion_timestamp.is_some() {
+        return Ok(check_deletion(&outline, context).await?.unwrap_or_else(Action::await_change));
+    }
+    let why = unreadable::refusal(&outline.metadata).unwrap_or_default();
+    Box::pin(report_unreadable(context.calls(), &outline, &why)).await.map_err(Error::Status)?;
+    Err(error)
 }
 
 pub(super) async fn read_record(cluster: &PostgresCluster, context: &ReconcileContext) -> RecordRead {

@@ -123,7 +123,7 @@ fn a_users_certificate_is_renewed_only_with_its_names_and_root() {
 #[test]
 fn the_expiry_is_exported_until_the_cluster_is_gone() {
     let cluster = with_spec("");
-    let cached = kube::core::DeserializeGuard(Ok(cluster.clone()));
+    let cached = kubernetes::Guarded(Ok(cluster.clone()));
     let (metrics, registry) = ReconcileMetrics::new();
     let (store, mut writer) = reflector::store();
     metrics.export_clusters(&store);

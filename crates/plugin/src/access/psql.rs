@@ -7,7 +7,6 @@ use anyhow::{Context, Result, anyhow, bail};
 use api::{PostgresRole, names};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
-use kube::api::ListParams;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::forward::Forwarder;
@@ -136,10 +135,7 @@ async fn find_secret(cluster: &Cluster, wanted: &str) -> Result<String> {
     if wanted == owner {
         return Ok(names::app_secret(&cluster.name()));
     }
-    let mut roles = Right("list postgresroles")
-        .call(cluster.api::<PostgresRole>().list(&ListParams::default()))
-        .await?
-        .items;
+    let mut roles = cluster.list_readable::<PostgresRole>(Right("list postgresroles")).await?;
     roles.retain(|role| {
         let of = &role.spec.cluster;
         role.spec.login

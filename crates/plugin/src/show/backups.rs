@@ -3,7 +3,6 @@
 use anyhow::Result;
 use api::PostgresBackup;
 use kube::ResourceExt as _;
-use kube::api::ListParams;
 
 use crate::cli::{self, Format};
 use crate::connection::Connection;
@@ -14,10 +13,7 @@ use crate::terminal::{self, bytes, plain};
 
 pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Result<Outcome> {
     let cluster = connection.cluster(&arguments.cluster).await?;
-    let mut backups = Right("list postgresbackups")
-        .call(cluster.api::<PostgresBackup>().list(&ListParams::default()))
-        .await?
-        .items;
+    let mut backups = cluster.list_readable::<PostgresBackup>(Right("list postgresbackups")).await?;
     backups.retain(|backup| backup.spec.cluster.name == cluster.name());
     backups.sort_by_key(|it| {
         it.status

@@ -81,8 +81,11 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
     use futures::{StreamExt as _, TryStreamExt as _};
     const CLUSTERS_AT_ONCE: usize = 8;
     let clusters = connection.clusters(&arguments.cluster).await.map_err(staleness::note_api_outage)?;
+    for why in &clusters.unreadable {
+        terminal::warn(why);
+    }
     let absence = operator_lease::describe_absence(&connection.client).await;
-    let reads = futures::stream::iter(&clusters).map(|it| Overview::read(it, absence.clone()));
+    let reads = futures::stream::iter(&clusters.readable).map(|it| Overview::read(it, absence.clone()));
     let all: Vec<Overview> = reads.buffered(CLUSTERS_AT_ONCE).try_collect().await?;
     match (arguments.output, all.as_slice()) {
         // As in kubectl, the form of the JSON depends on the command line alone.
@@ -97,7 +100,8 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
         (Format::Text, [one]) => terminal::print(&text::of_one(one))?,
         (Format::Text, _) => terminal::print(&text::of_several(&all))?,
     }
-    Ok(if all.iter().any(Overview::needs_attention) { Outcome::NeedsAttention } else { Outcome::Success })
+    let needs_attention = all.iter().any(Overview::needs_attention) || !clusters.unreadable.is_empty();
+    Ok(if needs_attention { Outcome::NeedsAttention } else { Outcome::Success })
 }
 
 impl Overview {

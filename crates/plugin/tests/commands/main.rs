@@ -9,4 +9,5 @@ mod queries;
 mod restore;
 mod silence;
 mod site;
+mod unreadable;
 mod upgrade;

@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 #[derive(Clone)]
 pub(crate) struct Mock {
     pub(crate) cluster: Value,
+    pub(crate) other_clusters: Vec<Value>,
     pub(crate) pods: Vec<Value>,
     pub(crate) claims: Vec<Value>,
     /// The pages `/status` of the agents that can be reached, by ordinal.
@@ -82,6 +83,7 @@ impl Mock {
                     "lastTransitionTime": "2026-12-24T15:30:00Z"}]}});
         Self {
             cluster,
+            other_clusters: Vec::new(),
             pods: [("pg-0", "master"), ("pg-1", "replica"), ("pg-2", "replica")].map(pod).into(),
             claims: Vec::new(),
             agents: (0..3).map(|it| (it, page(it))).collect(),
@@ -142,7 +144,9 @@ impl Mock {
                     |at| json!({"metadata": {}, "spec": {"renewTime": format!("2026-12-24T{at}.000000Z")}});
                 json!({"metadata": {}, "items": times.iter().map(lease).collect::<Vec<_>>()})
             }
-            [.., "postgresclusters"] => json!({"metadata": {}, "items": [self.cluster]}),
+            [.., "postgresclusters"] => {
+                json!({"metadata": {}, "items": self.other_clusters.iter().chain([&self.cluster]).collect::<Vec<_>>()})
+            }
             [.., "postgresclusters", _] if head[0].starts_with("GET") => self.read_cluster(),
             [.., "postgresclusters", _] => self.patched_cluster(),
             [.., "pods"] => json!({"metadata": {}, "items": self.pods}),

@@ -54,5 +54,6 @@ mod specs;
 mod stale;
 mod storage;
 mod stores;
+mod unreadable;
 
 use operator_tests::{fake_agents, wait, world};

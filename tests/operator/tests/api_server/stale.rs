@@ -6,7 +6,7 @@ use api::PostgresCluster;
 use api::names;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
-use kube::core::DeserializeGuard;
+use kubernetes::Guarded;
 use operator::reconcile::ReconcileContext;
 use operator::runner::Reconciler as _;
 use serde_json::json;
@@ -21,7 +21,7 @@ use crate::world::{self, OperatorWorld};
 
 async fn reconcile_cached(context: &Arc<ReconcileContext>, old: &PostgresCluster) {
     // Ignore the result: the test checks only the writes.
-    let _ = context.reconcile(&DeserializeGuard(Ok(old.clone()))).await;
+    let _ = context.reconcile(&Guarded(Ok(old.clone()))).await;
 }
 
 #[tokio::test]

@@ -56,12 +56,13 @@ impl FinalPush {
             return false;
         }
         let config = &context.config;
-        let question = context
-            .calls
-            .get_status::<PartialObjectMeta<PostgresCluster>>(&config.namespace, &config.cluster);
+        let question = context.calls.get_status::<kubernetes::Guarded<PartialObjectMeta<PostgresCluster>>>(
+            &config.namespace,
+            &config.cluster,
+        );
         let is_deleted = matches!(
             timeout(QUESTION_TIMEOUT, question).await,
-            Ok(Ok(cluster)) if cluster.metadata.deletion_timestamp.is_some()
+            Ok(Ok(cluster)) if kube::Resource::meta(&cluster).deletion_timestamp.is_some()
         );
         if is_deleted || !has_successor(context) {
             let _ = timeout(CONNECT_TIMEOUT, await_first_checks(context)).await;
