@@ -1,4 +1,4 @@
-//! Lists and disables the subscriptions into this server. Tested by `tests/agent`.
+//! Lists, disables and detaches the subscriptions into this server. Tested by `tests/agent`.
 
 use crate::server::raw_text::RawText;
 use crate::server::session::{Session, SqlError, column};
@@ -39,4 +39,16 @@ pub async fn disable_all(session: &Session) -> Result<(), SqlError> {
             "UPDATE pg_catalog.pg_subscription SET subenabled = false WHERE subenabled",
         )
         .await
+}
+
+/// Disables the subscriptions of all databases, and makes them forget their slots, whose names it returns.
+/// PostgreSQL then refuses to enable them, and `DROP SUBSCRIPTION` leaves the publisher's slot alone.
+pub async fn detach_all(session: &Session) -> Result<Vec<String>, SqlError> {
+    const DETACH: &str = "\
+WITH detached AS (
+    UPDATE pg_catalog.pg_subscription AS s SET subenabled = false, subslotname = NULL
+      FROM pg_catalog.pg_subscription AS former WHERE former.oid = s.oid AND former.subslotname IS NOT NULL
+    RETURNING former.subslotname::text)
+SELECT ARRAY(TABLE detached ORDER BY 1)";
+    session.value("detach subscriptions from their slots", DETACH, &[]).await
 }

@@ -159,8 +159,14 @@ async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<Ti
         if let Ok(session) = Session::open(&context.server.layout, Duration::from_secs(5)).await {
             ensure!(!in_recovery(&session).await?, "PostgreSQL accepts connections although it recovers");
             // A restored subscription uses the same replication slot as the original cluster's subscription,
-            // and would consume changes that are meant for the original.
-            postgres::replication::subscriptions::disable_all(&session).await?;
+            // and would consume changes that are meant for the original, or drop that slot.
+            let slots = postgres::replication::subscriptions::detach_all(&session).await?.join(", ");
+            if !slots.is_empty() {
+                tracing::warn!(
+                    slots,
+                    "the subscriptions are disabled, and no longer use their publishers' slots"
+                );
+            }
             let sql = "SELECT to_char(pg_last_xact_replay_timestamp() AT TIME ZONE 'UTC', 'YYYY-MM-DD\"T\"HH24:MI:SS\"Z\"')";
             let time: Option<String> = session.value("read the time of the last commit", sql, &[]).await?;
             return Ok(time.map(|time| time.parse()).transpose()?);
