@@ -329,7 +329,7 @@ pub mod reasons {
     pub const ENDS_AT_MISSING_SEGMENT: &str = "EndsAtMissingSegment";
     /// A failover abandoned WAL near the end of the restore, so the data may differ from what the original had.
     pub const WAL_ABANDONED: &str = "WalAbandoned";
-    /// The whole archive is restored, but the original has not told whether it wrote more.
+    /// The whole archive is restored, but the original or another repository may have more.
     pub const END_UNCONFIRMED: &str = "EndUnconfirmed";
     /// The restored data ends after `DROP DATABASE` has begun, and before it has committed.
     pub const DATABASE_UNUSABLE: &str = "DatabaseUnusable";

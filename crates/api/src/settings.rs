@@ -23,6 +23,9 @@ pub use pools::{PoolSettings, Replay};
 /// keeps its previous settings.
 pub const FORMAT: u32 = 1;
 
+/// The value of [`MemberSettings::ignore_backups`] that stands for every directory.
+pub const ALL_BACKUPS: &str = "all";
+
 /// The settings of all members of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -86,6 +89,10 @@ pub struct MemberSettings {
     /// If set, the first primary is restored from these backups instead of being initialized empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
+    /// The annotation `ignore-backups`: the newest directory whose writes the first primary may lack, or
+    /// [`ALL_BACKUPS`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ignore_backups: Option<String>,
     /// The cluster that `restore` reads the backups of. Set only during the restore, and only if that cluster
     /// runs in the same namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -43,6 +43,9 @@ pub struct RestoredFrom {
     /// Whether the restore had a target, and so may have left out writes on purpose.
     #[serde(default)]
     pub to_target: bool,
+    /// That target, which is only compared with that of a later restore. Agents before revision 6 omit it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub target: Option<serde_json::Value>,
     /// The major version of that directory, if the data was upgraded instead of restored.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_major: Option<u16>,

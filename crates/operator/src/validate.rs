@@ -216,6 +216,7 @@ pub fn validate_spec(
         pod_template,
         pod_template_refusal: None,
         restarted_at: choices.triggers.restarted_at.clone(),
+        ignore_backups: restore_source::ignored_backups(cluster),
         rotate_ca: RotateCa::of(cluster).map(|request| request.0),
         rotate_ca_without: parse_rotate_ca_without(cluster),
         platform: defaults.platform.clone(),

@@ -1,6 +1,7 @@
 //! What is created in the database.
 
 pub mod collations;
+pub mod cron_jobs;
 pub mod databases;
 pub mod first_system;
 pub mod modules;

@@ -7,6 +7,7 @@ mod fixture;
 mod identity;
 mod lag;
 mod last_wal;
+mod leftovers;
 mod lifecycle;
 mod load;
 mod parallel;
@@ -27,7 +28,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 38] = [
+const TESTS: [(&str, Test); 42] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
@@ -56,6 +57,10 @@ const TESTS: [(&str, Test); 38] = [
     ("chain-logical-slot", |it| Box::pin(chain::logical_slot_is_blocked(it))),
     ("chain-before-import", |it| Box::pin(chain::backups_come_before_an_import(it))),
     ("chain-missing-module", |it| Box::pin(chain::missing_module_is_reported(it))),
+    ("leftover-new-database", |it| Box::pin(leftovers::no_new_database_beside_backups(it))),
+    ("leftover-restore", |it| Box::pin(leftovers::restore_is_not_repeated_unasked(it))),
+    ("leftover-stale-repository", |it| Box::pin(leftovers::stale_repository_is_not_complete(it))),
+    ("leftover-jobs-and-slots", |it| Box::pin(leftovers::copy_leaves_the_original_alone(it))),
     ("last-wal-at-deletion", |it| Box::pin(last_wal::is_not_left_to_a_deleted_standby(it))),
     ("last-wal-of-a-busy-cluster", |it| Box::pin(last_wal::is_whole_after_a_busy_stop(it))),
     ("last-wal-before-first-check", |it| Box::pin(last_wal::reaches_an_unchecked_repository(it))),
@@ -68,7 +73,7 @@ const TESTS: [(&str, Test); 38] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 21] = [
+const LONG: [&str; 24] = [
     "load-paced-checkpoints",
     "load-catch-up",
     "load-delta-repair",
@@ -76,6 +81,9 @@ const LONG: [&str; 21] = [
     "full-backup-is-lost",
     "secret-without-api-server",
     "secret-deleted-before-stop",
+    "leftover-restore",
+    "leftover-stale-repository",
+    "leftover-jobs-and-slots",
     "past-discarded-wal",
     "past-read-only",
     "past-stopped-original",

@@ -1,6 +1,7 @@
 //! The acts that create a cluster's first data directory, empty, from a backup or from a running server.
 
 mod checks;
+mod earlier_backups;
 mod first_start;
 pub(crate) mod import;
 pub(super) mod init_attempt;

@@ -81,6 +81,7 @@ fn link_to_partner(context: &BackupContext) -> Option<RestoredFrom> {
         cluster_uid,
         last_segment: None,
         to_target: true,
+        target: None,
         former_major: None,
         took_over: true,
     })

@@ -131,6 +131,7 @@ pub(crate) async fn link_directories(
         last_segment: Some(server.segment_size().await?.file_name(stop.timeline, stop.lsn)),
         // This makes `restore.optional` ask until the new directory has a backup.
         to_target: true,
+        target: None,
         former_major: Some(server.binaries()?.major().0),
         took_over: false,
     };

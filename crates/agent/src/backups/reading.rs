@@ -6,3 +6,4 @@ pub(crate) mod directories;
 pub(crate) mod lineage;
 pub(crate) mod read_ahead;
 pub(crate) mod source;
+pub(crate) mod survey;

@@ -50,6 +50,15 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub unconfirmed_by: Option<String>,
+    /// Another repository of the spec that may have later writes than the data: it did not answer, or its archive
+    /// reaches further.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 63))]
+    pub doubtful_repository: Option<String>,
+    /// The IDs of the jobs of `pg_cron` that were deactivated, because the original runs them. At most 100.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 100))]
+    pub deactivated_cron_jobs: Vec<i64>,
     /// The collations that had another version in the image than in the restored data, and their indexes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
@@ -65,6 +74,8 @@ impl Restored {
     pub const MAX_MISSING_MODULES_CHARS: usize = 1024;
     /// The length of `unusable_databases` that the schema allows.
     pub const MAX_UNUSABLE_DATABASES: usize = 10;
+    /// The length of `deactivated_cron_jobs` that the schema allows.
+    pub const MAX_DEACTIVATED_CRON_JOBS: usize = 100;
     /// The length of `abandoned_timelines` that the schema allows.
     pub const MAX_ABANDONED_TIMELINES: usize = 10;
 }

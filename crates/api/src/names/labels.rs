@@ -110,6 +110,9 @@ pub const INSTANCES_BEFORE_STOP: &str = "matriarch.dev/instances-before-stop";
 /// that has the progress, and an annotation with the UID of that ConfigMap on the clusters that the command creates.
 /// It is also the finalizer that keeps the deleted PostgresCluster until its volumes are gone.
 pub const IN_PLACE_RESTORE: &str = "matriarch.dev/in-place-restore";
+/// Annotation on a PostgresCluster without data: lets it begin without the writes in its own earlier backups. The value
+/// is the directory that the condition `Ready` names, or `all`, with which the cluster does not look for such backups.
+pub const IGNORE_BACKUPS: &str = "matriarch.dev/ignore-backups";
 
 /// With the name of a pool appended, an annotation on a PostgresCluster that holds the delayed standbys of that pool:
 /// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`.

@@ -96,6 +96,7 @@ pub fn member_settings(
         init: spec.bootstrap.init.clone(),
         backup: backup::settings(cluster),
         restore: spec.bootstrap.restore.clone(),
+        ignore_backups: cluster.ignore_backups.clone(),
         original: None,
         import: spec.bootstrap.import.as_deref().cloned(),
         restarted_at: spec.bootstrap.import.as_ref().and(cluster.restarted_at.clone()),

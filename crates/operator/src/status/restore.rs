@@ -23,7 +23,8 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
         unconfirmed_by,
         ..
     } = restored;
-    let ends = describe_data(restored);
+    let ends = [Some(describe_data(restored)), describe_cron_jobs(restored), describe_repository(restored)];
+    let ends = ends.into_iter().flatten().collect::<Vec<_>>().join("; ");
     let abandoned = describe_abandoned_wal(restored);
     let ends = abandoned.as_ref().map_or_else(|| ends.clone(), |abandoned| format!("{ends}; {abandoned}"));
     if let Some((uid, later)) = cluster_uid.as_ref().zip(later_cluster_uid.as_ref()) {
@@ -67,6 +68,8 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
     let message = format!("{outcome}; {ends}");
     Some(if abandoned.is_some() {
         WantedCondition::unknown(types::RESTORED, reasons::WAL_ABANDONED, ends)
+    } else if restored.doubtful_repository.is_some() {
+        WantedCondition::unknown(types::RESTORED, reasons::END_UNCONFIRMED, ends)
     } else if restored.missing_modules.is_some() {
         WantedCondition::unknown(types::RESTORED, reasons::MODULES_MISSING, message)
     } else if !unusable_databases.is_empty() {
@@ -107,6 +110,26 @@ fn describe_data(restored: &Restored) -> String {
     )
 }
 
+fn describe_cron_jobs(restored: &Restored) -> Option<String> {
+    let jobs: Vec<_> = restored.deactivated_cron_jobs.iter().map(i64::to_string).collect();
+    (!jobs.is_empty()).then(|| {
+        format!(
+            "these jobs of pg_cron were deactivated, because the original runs them: {}; to run one here, \
+             call cron.alter_job(ID, active := true)",
+            jobs.join(", ")
+        )
+    })
+}
+
+fn describe_repository(restored: &Restored) -> Option<String> {
+    restored.doubtful_repository.as_ref().map(|name| {
+        format!(
+            "the repository {name} may have later writes, because it did not answer or has later WAL, so \
+             check for missing writes before you rely on this cluster, or restore from there"
+        )
+    })
+}
+
 fn describe_abandoned_wal(restored: &Restored) -> Option<String> {
     if let Some(later) = restored.later_timeline {
         return Some(format!(
@@ -128,6 +151,20 @@ fn describe_abandoned_wal(restored: &Restored) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn another_repository_is_a_doubt_and_deactivated_jobs_are_none() {
+        let judge = |field: &str, value: serde_json::Value| {
+            let status = serde_json::json!({"lsn": "0/1", "end": "EndOfArchive", field: value});
+            restored(&serde_json::from_value(status).unwrap()).unwrap()
+        };
+        let doubtful = judge("doubtfulRepository", "offsite".into());
+        assert_eq!((doubtful.status, doubtful.reason.as_str()), (None, reasons::END_UNCONFIRMED));
+        assert!(doubtful.message.contains("repository offsite"));
+        let copy = judge("deactivatedCronJobs", vec![1, 3].into());
+        assert_eq!(copy.status, Some(true));
+        assert!(copy.message.contains("1, 3; to run one"));
+    }
 
     #[test]
     fn changed_collations_are_named_beside_any_other_doubt() {

@@ -47,6 +47,8 @@ pub struct ValidatedCluster {
     pub pod_template_refusal: Option<String>,
     /// The value of the annotation that requests a restart of all members.
     pub restarted_at: Option<String>,
+    /// The earlier backups whose writes the cluster's first data may lack.
+    pub ignore_backups: Option<String>,
     /// The value of the annotation that requests a rotation of the certificate authority.
     pub rotate_ca: Option<String>,
     /// Members that a rotation of the certificate authority does not wait for, even if they are running.

@@ -2,10 +2,13 @@
 //! and the name of a PostgresBackup into the backup's name in the repository.
 
 use api::{
-    PostgresBackup, PostgresCluster, PostgresClusterSpec, Repository, Restore, backups::BackupPhase,
-    names::paths,
+    PostgresBackup, PostgresCluster, PostgresClusterSpec, Repository, Restore,
+    backups::BackupPhase,
+    names::{labels, paths},
+    settings::ALL_BACKUPS,
 };
 use k8s_openapi::api::core::v1::PodSpec;
+use kube::ResourceExt as _;
 
 use super::refusal::SpecRefusal;
 use crate::dereference::ObservedCluster;
@@ -54,6 +57,15 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
     spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));
     Ok(cluster)
+}
+
+/// The user of a restore in place has confirmed that the later writes are given up, also for a second attempt.
+pub(super) fn ignored_backups(cluster: &PostgresCluster) -> Option<String> {
+    let annotations = cluster.annotations();
+    if cluster.spec.bootstrap.restore.is_some() && annotations.contains_key(labels::IN_PLACE_RESTORE) {
+        return Some(ALL_BACKUPS.to_owned());
+    }
+    annotations.get(labels::IGNORE_BACKUPS).cloned()
 }
 
 fn find_repository<'a>(
@@ -139,3 +151,27 @@ const NO_STORE: &str = "is the standby site, and shares no such repository with 
     object store of its spec.backup";
 const NO_DIRECTORY: &str = "is the standby site, and its agents are too old to report where the backups are; \
     set bootstrap.restore.clusterUid to status.backup.clusterUid of the active site";
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn only_the_user_or_a_restore_in_place_ignores_backups() {
+        let ignored = |annotations: Value, restore: Value| {
+            let cluster = json!({
+                "apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster",
+                "metadata": {"name": "pg", "annotations": annotations},
+                "spec": {"storage": {"size": "1Gi"}, "bootstrap": {"restore": restore}},
+            });
+            ignored_backups(&serde_json::from_value(cluster).unwrap())
+        };
+        let (restore, in_place) = (json!({"repository": "main"}), json!({labels::IN_PLACE_RESTORE: "mark"}));
+        assert_eq!(ignored(json!({}), restore.clone()), None);
+        assert_eq!(ignored(json!({labels::IGNORE_BACKUPS: "a"}), Value::Null).as_deref(), Some("a"));
+        assert_eq!(ignored(in_place.clone(), restore).as_deref(), Some(ALL_BACKUPS));
+        assert_eq!(ignored(in_place, Value::Null), None, "it was to go on with its former volumes");
+    }
+}

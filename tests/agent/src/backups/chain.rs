@@ -68,7 +68,7 @@ impl<'a> Recreated<'a> {
     }
 
     /// Starts `pg-0`, and waits until it fails with these words and without data.
-    async fn expect_refusal(&self, words: &[&str]) -> anyhow::Result<()> {
+    pub(super) async fn expect_refusal(&self, words: &[&str]) -> anyhow::Result<()> {
         let member = self.cluster.member("pg-0");
         let before = member.log(true).lines().count();
         member.start();
@@ -207,12 +207,14 @@ pub(super) async fn doubts_are_not_none(cluster: &BackedUpCluster) -> anyhow::Re
     fs::create_dir_all(file.parent().context("no parent")?)?;
     fs::write(&file, name)?;
 
-    // A manifest that still names the first directory begins a second branch, and is told so.
+    // A user who insists on the first directory begins a second branch, and is told so.
     it.live("0,1").await?;
     it.lose("third")?;
     cluster.change_settings(&json!({"restore": {"optional": null}}));
     it.expect_refusal(&["set bootstrap.restore.clusterUid", "second (shop/pg, restored from uid-of"]).await?;
     cluster.change_settings(&json!({"restore": {"clusterUid": CLUSTER_UID}}));
+    it.expect_refusal(&["was carried out before", "ignore-backups=second"]).await?;
+    cluster.change_settings(&json!({"ignoreBackups": "second"}));
     it.live("0,1").await?;
     it.expect_restored(CLUSTER_UID, Some("second"))?;
     it.lose("fourth")?;

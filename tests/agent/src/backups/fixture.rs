@@ -111,6 +111,15 @@ impl BackedUpCluster {
         Ok(self.wait_for_report(words, has_words).await?.problem.unwrap_or_default())
     }
 
+    /// Waits until the status has all these words, as it does for what a first start waits for.
+    pub(super) async fn wait_for_words(&self, words: &[&str]) -> anyhow::Result<()> {
+        until(&format!("a status with {words:?}"), || {
+            let status = self.status().to_string();
+            if words.iter().all(|it| status.contains(it)) { Ok(()) } else { Err(status) }
+        })
+        .await
+    }
+
     pub(super) async fn query(&self, member: &str, sql: &'static str) -> anyhow::Result<String> {
         let session = Session::open_database(&self.member(member).layout, "app", LONG_TIMEOUT).await?;
         Ok(session.value("look", sql, &[]).await?)

@@ -131,7 +131,7 @@ pub(super) async fn replaces_keys(cluster: &BackedUpCluster) -> anyhow::Result<(
     cluster.store.start().await?;
     use_repository(cluster, &services.repository(cluster, PREFIX, "webIdentity"));
     cluster.member("pg-0").start();
-    cluster.wait_for_problem("needs the variable AWS_ROLE_ARN").await?;
+    cluster.wait_for_words(&["needs the variable AWS_ROLE_ARN"]).await?;
 
     cluster.kill_all();
     cluster.member("pg-0").start_with(&services.variables());
@@ -173,7 +173,7 @@ pub(super) async fn plain_http_is_explicit(cluster: &BackedUpCluster) -> anyhow:
     let mut repository = cluster.store.repository(PREFIX);
     use_repository(cluster, &repository);
     cluster.member("pg-0").start();
-    cluster.wait_for_problem("add plainHttp: true").await?;
+    cluster.wait_for_words(&["add plainHttp: true"]).await?;
     repository["s3"]["plainHttp"] = json!(true);
     use_repository(cluster, &repository);
     cluster.wait_for_backups(1).await.map(drop)

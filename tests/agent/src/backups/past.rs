@@ -150,7 +150,7 @@ pub(super) async fn restore_waits_for_a_stopped_original(cluster: &BackedUpClust
     crate::api_server::merge(&mut read_only, &json!({"name": "read", "readOnly": true}));
     cluster
         .change_settings(&json!({"backup": {"repositories": [cluster.store.repository(PREFIX), read_only]},
-        "restore": {"repository": "read"}}));
+        "restore": {"repository": "read"}, "ignoreBackups": "confirmed"}));
     for (uid, stop, doubt) in [("confirmed", complete, None), ("unconfirmed", Value::Null, Some("old"))] {
         it.lose(uid)?;
         describe(&stop);

@@ -37,6 +37,7 @@ impl InitAttempt {
         let previous = &self.settings;
         let source = (&previous.backup, previous.origin()) == (&wanted.backup, wanted.origin());
         source
+            && previous.ignore_backups == wanted.ignore_backups
             && previous.init == wanted.init
             && previous.postgres == wanted.postgres
             && previous.version == wanted.version

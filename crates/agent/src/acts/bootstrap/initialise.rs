@@ -16,7 +16,7 @@ use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
 
 use super::first_start::{self, NewData};
-use super::{import, init_sql, restore};
+use super::{earlier_backups, import, init_sql, restore};
 use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::acts::context::Context;
 use crate::clock;
@@ -111,6 +111,7 @@ async fn create_data_directory(
                 _ => false,
             };
             if !is_restored {
+                Box::pin(earlier_backups::ensure_none(context, attempt, "import its source again")).await?;
                 Box::pin(import::import(context, settings, import, binaries)).await?;
             }
         }
@@ -124,6 +125,7 @@ async fn create_empty(
     sql: &[InitSql],
     binaries: &Binaries,
 ) -> anyhow::Result<()> {
+    Box::pin(earlier_backups::ensure_none(context, attempt, "begin empty")).await?;
     run_initdb(context, &attempt.settings.init, binaries).await?;
     first_start::first_start(context, binaries, attempt, NewData::Empty(sql)).await
 }

@@ -27,6 +27,7 @@ use ha::StopMode;
 use jiff::Timestamp;
 use kubernetes::{Calls, FieldManager};
 use postgres::catalog::collations::CollationSurvey;
+use postgres::catalog::cron_jobs;
 use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
 use postgres::verification::dropped_database::list_invalid;
@@ -139,8 +140,9 @@ async fn copy_and_replay(
     context.act_progress.note("reading the repository", 0, None);
     let selected = Box::pin(selection::select(context, wanted, restore)).await.context(CORRECT_SOURCE)?;
     let Some(selected) = selected else { return Ok(None) };
-    let source =
-        Box::pin(open_source(context, wanted, restore, &selected.uid)).await.context(CORRECT_SOURCE)?;
+    let source = Box::pin(open_source(context, selected.repository, restore, &selected.uid))
+        .await
+        .context(CORRECT_SOURCE)?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
     // Report a mistake in the target before waiting for the original.
     let size = Box::pin(fit::check_source(&source, &info, restore, binaries.major())).await?.backup.info.size;
@@ -150,6 +152,7 @@ async fn copy_and_replay(
 
     let (plan, end) = replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
+    restored.doubtful_repository = selected.doubtful.filter(|_| !end::is_confirmed(&restored, &original));
     // The verification can take hours, and WAL that is archived meanwhile must not count as restored.
     let last_segment = source.await_info().await.0.last_segment().map(str::to_owned);
     // A user who names a timeline has chosen among them.
@@ -183,10 +186,16 @@ async fn copy_and_replay(
     let collations = CollationSurvey::read(&context.server.layout).await?;
     restored.collation_change = collations.change_from_catalog().map(|change| change.to_string());
     restored.missing_modules = Box::pin(fit::find_missing_modules(&context.server.layout, restore)).await?;
+    if restore.cluster.is_some() {
+        // The original exists, so its jobs would run twice, also against other servers.
+        restored.deactivated_cron_jobs = Box::pin(cron_jobs::deactivate_all(&context.server.layout)).await?;
+        restored.deactivated_cron_jobs.truncate(Restored::MAX_DEACTIVATED_CRON_JOBS);
+    }
     let from = RestoredFrom {
         cluster_uid: selected.uid.clone(),
         last_segment,
         to_target: restore.target.is_some() || restore.repository_as_of.is_some(),
+        target: super::earlier_backups::target_of(restore),
         former_major: None,
         took_over: false,
     };
@@ -198,11 +207,10 @@ async fn copy_and_replay(
 /// Opens the directory, and those from before takeovers if it has no backup for this restore.
 async fn open_source<'a>(
     context: &'a Context,
-    wanted: &'a MemberSettings,
+    repository: &'a api::Repository,
     restore: &Restore,
     directory: &str,
 ) -> anyhow::Result<Source<'a>> {
-    let repository = source::repository(wanted)?;
     let as_of = restore.repository_as_of.as_ref().map(|time| time.0);
     let mut source =
         Source::open(&context.backups, &context.act_progress, repository, directory, as_of).await?;

@@ -5,6 +5,7 @@
 //! unnoticed while clients write to stale data, so every doubt is left to the user.
 
 use backup::RestoredFrom;
+use serde_json::Value;
 
 use super::directories::{Directory, Owner};
 
@@ -108,6 +109,25 @@ pub(crate) fn find_later<'a>(all: &'a [Directory], owner: Owner<'_>, uid: &str) 
     later.max_by(|one, other| one.backup_time().cmp(&other.backup_time()))
 }
 
+/// Whether the data of `later` goes back to a restore of the directory `uid` with this target.
+pub(crate) fn came_from_restore(
+    all: &[Directory],
+    later: &Directory,
+    uid: &str,
+    target: Option<&Value>,
+) -> bool {
+    link_to(all, later, uid).is_some_and(|link| {
+        let is_restore = !link.took_over && link.former_major.is_none();
+        // A target that was not noted may have been any.
+        let is_same_target = link.target.as_ref().is_none_or(|noted| Some(noted) == target);
+        is_restore && link.to_target == target.is_some() && is_same_target
+    })
+}
+
+pub(crate) fn descends_from(all: &[Directory], later: &Directory, uid: &str) -> bool {
+    link_to(all, later, uid).is_some()
+}
+
 fn source_of(directory: &Directory) -> Option<&RestoredFrom> {
     directory.name.as_ref()?.restored_from.as_ref()
 }
@@ -142,6 +162,7 @@ mod tests {
                 cluster_uid: uid.to_owned(),
                 last_segment: Some("5".to_owned()),
                 to_target: line.contains("target"),
+                target: value("target=").map(Into::into),
                 former_major: line.contains("upgraded").then_some(17),
                 took_over: false,
             });
@@ -216,6 +237,28 @@ mod tests {
         let all = directories("a day=1; b day=2 from=a; c day=3 from=b; d day=4 from=c of=shop/copy");
         let later = |uid| find_later(&all, OWNER, uid).map(|it| it.uid.as_str());
         assert_eq!([later("a"), later("b"), later("c")], [Some("c"), Some("c"), None]);
+    }
+
+    #[test]
+    fn a_restore_is_recognised_by_its_directory_and_its_target() {
+        for (store, target, expected, what) in [
+            ("a; b from=a", None, true, "the manifest of a recovery"),
+            ("a; b from=a target=1", Some("1"), true, "the manifest of a way back"),
+            ("a; b from=a target=1; c from=b", Some("1"), true, "with a recovery since"),
+            ("a; b from=a target", Some("1"), true, "of an earlier release"),
+            ("a; b from=a target=1", Some("2"), false, "another target"),
+            ("a; b from=a target=1", None, false, "the return to the present"),
+            ("a; b from=a", Some("1"), false, "a moment before the recovery"),
+            ("a; b from=a target upgraded", Some("1"), false, "a moment before an upgrade"),
+            ("a; b from=x", None, false, "another directory"),
+        ] {
+            let (all, target) = (directories(store), target.map(Value::from));
+            assert_eq!(
+                came_from_restore(&all, all.last().unwrap(), "a", target.as_ref()),
+                expected,
+                "{what}"
+            );
+        }
     }
 
     #[test]

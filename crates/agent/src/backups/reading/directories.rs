@@ -19,7 +19,7 @@ pub(crate) struct Directory {
     pub(crate) name: Option<DirectoryName>,
     /// The label of the last complete backup.
     pub(crate) last_backup: Option<String>,
-    /// Read only for the directories of the [`Owner`] that asks.
+    /// Read only for the directories of the [`Owner`] that asks, and for one that is to be restored.
     pub(crate) last_segment: Option<String>,
 }
 

@@ -34,6 +34,8 @@ pub(super) fn judge(
         missing_segment: unfinished_push(plan, end).filter(|_| why != RestoreEnd::Target),
         abandoned_timelines: Vec::new(),
         later_timeline: None,
+        doubtful_repository: None,
+        deactivated_cron_jobs: Vec::new(),
         unconfirmed_by: match original {
             OriginalReport::Silent { name } if why == RestoreEnd::EndOfArchive => Some(name.clone()),
             _ => None,
@@ -72,6 +74,11 @@ pub(super) fn judge(
     Ok(restored(RestoreEnd::BeforeTarget, known.map(|known| (target - known).max(1))))
 }
 
+/// Whether the data is known to be complete, whatever another repository has.
+pub(super) fn is_confirmed(restored: &Restored, original: &OriginalReport) -> bool {
+    restored.end == Some(RestoreEnd::Target) || original.position().is_some()
+}
+
 /// Removes the doubts for which an operator before revision 5 has no fields. Without `end`, that operator does
 /// not call the restore complete.
 pub(super) fn for_older_operator(restored: Restored) -> Restored {
@@ -79,6 +86,8 @@ pub(super) fn for_older_operator(restored: Restored) -> Restored {
         abandoned_timelines: Vec::new(),
         later_timeline: None,
         unconfirmed_by: None,
+        doubtful_repository: None,
+        deactivated_cron_jobs: Vec::new(),
         missing_modules: None,
         ..restored.clone()
     };
