@@ -95,6 +95,12 @@ pub enum DatabasesError {
     )]
     UnsafeExtensionSchema { name: String, schema: String, role: String },
     #[error(
+        "spec.extensions: the script of {name:?} runs as superuser, and the role {role:?} can create or owns objects in the \
+         schema {schema:?}, which it searches; move what it requires with `ALTER EXTENSION … SET SCHEMA extensions`, or, if \
+         you trust that role, write that schema as `schema` of the extension that is in it"
+    )]
+    UnsafeExtensionCreation { name: String, schema: String, role: String },
+    #[error(
         "the extension {0:?} waits until all members have spec.postgres.extensionImages; see the conditions of the PostgresCluster"
     )]
     AwaitsExtensionImages(String),

@@ -3,8 +3,8 @@
 //! The session is logged in as the superuser, so it must never run the owner's code:
 //! - An extension that PostgreSQL marks as `trusted` is created with the owner's rights.
 //! - The script of any other extension runs as the superuser and may use any object in the extension's
-//!   schema. So the superuser must own that schema. This check is skipped if the PostgresDatabase resource
-//!   names a schema for the extension.
+//!   schema, and in those of its requirements. So only superusers may write these schemas, except those that
+//!   the PostgresDatabase resource names.
 //! - An update comes long after that choice, so it needs schemas that only superusers can write.
 //! - So does every script that an allowance lets a team ask for, and superusers must own its requirements.
 //!
@@ -73,8 +73,20 @@ pub(super) async fn ensure_extensions(
             by_allowance.extend(catalog.chain(needed.name, contents)?.into_iter().map(|it| it.name));
         }
     }
-    let installer =
-        Installer { session, uid, database, owner: &owner, trusted_only, tenant, contents, by_allowance };
+    let is_untrusted = |it: &Needed<'_>| !it.package.trusted && it.schema.is_none();
+    let untrusted = chains.iter().flatten().filter(|chain| chain.last().is_some_and(is_untrusted));
+    let searched = untrusted.flatten().filter(|it| it.schema.is_none()).map(|it| it.name).collect();
+    let installer = Installer {
+        session,
+        uid,
+        database,
+        owner: &owner,
+        trusted_only,
+        tenant,
+        contents,
+        by_allowance,
+        searched,
+    };
     let mut outcome = Ok(());
     for chain in chains {
         let result = async { installer.ensure_chain(&chain?).await }.await;
@@ -109,6 +121,8 @@ struct Installer<'a> {
     contents: &'a DatabaseContents,
     /// The untrusted extensions that the superuser must create or update for a team, and all that they require.
     by_allowance: BTreeSet<&'a str>,
+    /// The untrusted extensions and all that they require, listed or not, unless the resource names their schemas.
+    searched: BTreeSet<&'a str>,
 }
 
 impl Installer<'_> {
@@ -130,7 +144,7 @@ impl Installer<'_> {
                 self.check_surroundings(needed, chain).await?;
             }
             match installed {
-                None => self.run_script(needed.name, &self.creation_statement(needed).await?).await?,
+                None => self.create(needed, chain).await?,
                 Some(installed) => self.reconcile(needed, &installed).await?,
             }
         }
@@ -167,7 +181,7 @@ impl Installer<'_> {
         }
         let target = needed.package.schema.as_deref().unwrap_or(EXTENSIONS);
         ensure_superuser_schema(self.session, target).await?;
-        match find_ordinary_writer(self.session, needed.name, Some(target)).await? {
+        match find_ordinary_writer(self.session, needed.name, Some(target), &[]).await? {
             Some((schema, role)) => {
                 Err(DatabasesError::UnsafeExtensionSchema { name: needed.name.to_owned(), schema, role })
             }
@@ -175,9 +189,26 @@ impl Installer<'_> {
         }
     }
 
+    async fn create(&self, needed: &Needed<'_>, chain: &[Needed<'_>]) -> Result<(), DatabasesError> {
+        let statement = self.creation_statement(needed).await?;
+        let named: Vec<_> = chain.iter().filter_map(|it| it.schema).collect();
+        let target = needed.schema.or(needed.package.schema.as_deref()).unwrap_or(EXTENSIONS);
+        if !needed.package.trusted
+            && let Some((schema, role)) =
+                find_ordinary_writer(self.session, needed.name, Some(target), &named).await?
+        {
+            return Err(DatabasesError::UnsafeExtensionCreation {
+                name: needed.name.to_owned(),
+                schema,
+                role,
+            });
+        }
+        self.run_script(needed.name, &statement).await
+    }
+
     async fn creation_statement(&self, needed: &Needed<'_>) -> Result<String, DatabasesError> {
         let as_owner = needed.package.trusted
-            && (self.trusted_only || !needed.serves_untrusted)
+            && (self.trusted_only || !(needed.serves_untrusted || self.searched.contains(needed.name)))
             && !self.by_allowance.contains(needed.name);
         // Some extensions can only be installed in one fixed schema.
         let schema = match (needed.schema, &needed.package.schema) {
@@ -222,7 +253,7 @@ impl Installer<'_> {
             let role = if self.may_act_as(&installed.owner).await? { &installed.owner } else { self.owner };
             return self.run_script(name, &self.as_updater(role, &update).await?).await;
         }
-        if let Some((schema, role)) = find_ordinary_writer(session, name, None).await? {
+        if let Some((schema, role)) = find_ordinary_writer(session, name, None, &[]).await? {
             return Err(DatabasesError::UnsafeExtensionUpdate { name: name.to_owned(), schema, role });
         }
         self.run_script(name, &update).await
@@ -294,6 +325,7 @@ async fn find_ordinary_writer(
     session: &Session,
     name: &str,
     target: Option<&str>,
+    except: &[&str],
 ) -> Result<Option<(String, String)>, SqlError> {
     const WHAT: &str = "find who can write an extension's schemas";
     const QUERY: &str = "
@@ -301,14 +333,14 @@ async fn find_ordinary_writer(
           FROM pg_namespace n LEFT JOIN pg_extension ON n.oid = extnamespace, pg_roles r
          WHERE (nspname = $2::text::name OR extname = $1::text::name OR extname IN
                 (SELECT unnest(requires) FROM pg_available_extension_versions WHERE name = $1::text::name))
-           AND NOT rolsuper AND rolname <> 'pg_database_owner'
+           AND NOT rolsuper AND rolname <> 'pg_database_owner' AND nspname::text <> ALL ($3::text[])
            AND (pg_has_role(r.oid, nspowner, 'MEMBER') OR has_schema_privilege(r.oid, n.oid, 'CREATE') OR EXISTS (
                 SELECT FROM pg_depend d JOIN pg_shdepend s USING (classid, objid)
                  WHERE d.refclassid = 'pg_namespace'::regclass AND d.refobjid = n.oid
                    AND classid <> 'pg_extension'::regclass AND s.deptype = 'o' AND s.refobjid = r.oid
                    AND s.dbid = (SELECT oid FROM pg_database WHERE datname = current_database())))
          ORDER BY r.oid DESC LIMIT 1";
-    let rows = session.rows(WHAT, QUERY, &[&name, &target]).await?;
+    let rows = session.rows(WHAT, QUERY, &[&name, &target, &except]).await?;
     rows.first().map(|row| Ok((column(WHAT, row, 0)?, column(WHAT, row, 1)?))).transpose()
 }
 

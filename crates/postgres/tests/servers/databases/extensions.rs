@@ -94,8 +94,25 @@ each_major!(requirements_are_created_and_a_failing_extension_holds_back_nothing,
 
     // A requirement that is listed later gets the schema of its own entry.
     shop.sql("DROP EXTENSION cube CASCADE").await;
-    apply_contents(&one, &listing(&[("earthdistance", None, None), ("cube", None, None)])).await.unwrap();
+    let named = listing(&[("earthdistance", None, None), ("cube", Some("public"), None)]);
+    apply_contents(&one, &named).await.unwrap();
     assert_eq!(shop.get::<String>(INSTALLED).await, "cube public, earthdistance extensions");
+});
+
+each_major!(an_untrusted_script_searches_no_schema_of_the_owner, async |lab| {
+    let one = alone(&lab).await;
+    let shop = with_reader(&one).await;
+    let both = listing(&[("cube", None, None), ("earthdistance", None, None)]);
+    apply_contents(&one, &both).await.unwrap();
+    assert_eq!(shop.get::<String>(INSTALLED).await, "cube extensions, earthdistance extensions");
+
+    shop.sql("DROP EXTENSION cube CASCADE").await;
+    apply_contents(&one, &with_extension("cube")).await.unwrap();
+    let error = apply_contents(&one, &both).await.unwrap_err().to_string();
+    assert!(error.contains("\"public\"") && error.contains("SET SCHEMA extensions"), "{error}");
+    assert_eq!(shop.get::<String>(INSTALLED).await, "cube public");
+    shop.sql("ALTER EXTENSION cube SET SCHEMA extensions").await;
+    apply_contents(&one, &both).await.unwrap();
 });
 
 each_major!(an_untrusted_extension_is_updated_only_in_schemas_of_the_superuser, async |lab| {
@@ -133,7 +150,8 @@ each_major!(an_untrusted_extension_is_updated_only_in_schemas_of_the_superuser, 
     assert!(error.contains("1.7, 1.8"), "{error}");
 
     // The owner can write `public`, where the extension that `earthdistance` requires is.
-    let distance = |version| listing(&[("cube", None, None), ("earthdistance", None, Some(version))]);
+    let distance =
+        |version| listing(&[("cube", Some("public"), None), ("earthdistance", None, Some(version))]);
     apply_contents(&one, &distance("1.1")).await.unwrap();
     if lab.binaries.major().0 >= 17 {
         let refused = apply_contents(&one, &distance("1.2")).await;
