@@ -166,6 +166,8 @@ pub mod reasons {
     pub const IMPORTED: &str = "Imported";
     /// Nothing was imported, because the cluster had data already, or found that of an earlier cluster of its name.
     pub const DATA_EXISTED: &str = "DataExisted";
+    /// The data is from an import with `acceptMissingWrites`, such as a rehearsal, and `bootstrap.import` lacks that field.
+    pub const IMPORT_INCOMPLETE: &str = "ImportIncomplete";
     /// Nothing was imported, because an optional restore found backups.
     pub const RESTORED_INSTEAD: &str = "RestoredInstead";
     /// The source counted changed rows during the import.

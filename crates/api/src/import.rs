@@ -80,6 +80,17 @@ pub struct Import {
     #[serde(default = "default_jobs")]
     #[schemars(with = "i32", range(min = 1, max = 32))]
     pub jobs: u16,
+
+    /// Roles of the source whose functions and constraints may run as superuser during the copy. Such code of
+    /// other roles is an obstacle, unless they are superusers or `postgres`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    #[schemars(length(max = 256), inner(length(min = 1, max = 63)))]
+    pub trust_roles: Vec<String>,
+
+    /// Opens the copy although the source was written to during the import, as in a rehearsal. Setting it does
+    /// not begin a new attempt.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub accept_missing_writes: bool,
 }
 
 /// One database of the source.
@@ -137,6 +148,11 @@ impl Import {
             exclude_schemas: self.exclude_schemas.clone(),
             exclude_extensions: self.exclude_extensions.clone(),
         }
+    }
+
+    /// Whether both would make the same copy.
+    pub fn is_same_copy(&self, other: &Self) -> bool {
+        *self == Self { accept_missing_writes: self.accept_missing_writes, ..other.clone() }
     }
 
     /// The Secrets that the import reads.

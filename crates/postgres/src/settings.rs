@@ -25,6 +25,7 @@ use std::path::{Path, PathBuf};
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
 
+pub(crate) use initdb_choices::{CHOICES as INITDB_CHOICES, replace as replace_initdb_choices};
 pub(crate) use initdb_choices::{copy as copy_initdb_choices, keep as keep_initdb_choices};
 
 pub use hba::{

@@ -7,6 +7,7 @@ mod comparison;
 mod endpoint;
 mod fixture;
 mod kills;
+mod late_writes;
 mod providers;
 mod retries;
 mod secrets;
@@ -23,6 +24,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     let trials = [
         breadth::trials(),
         kills::trials(),
+        late_writes::trials(),
         providers::trials(),
         retries::trials(),
         secrets::trials(),

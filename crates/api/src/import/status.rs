@@ -84,6 +84,13 @@ impl ImportStatus {
         }
     }
 
+    /// Whether the copy is complete, but stays closed because the source was written to.
+    pub fn awaits_acceptance(&self) -> bool {
+        self.phase == ImportPhase::Finishing
+            && !self.obstacles.is_empty()
+            && self.report.as_ref().is_some_and(|it| !it.changed_tables.is_empty())
+    }
+
     /// Whether the member knew the cluster's present spec and restart. A failure outlives its correction.
     pub fn is_about(&self, cluster: &PostgresCluster) -> bool {
         self.observed_generation >= cluster.metadata.generation

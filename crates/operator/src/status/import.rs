@@ -58,6 +58,21 @@ pub(super) fn conditions(observed: &ObservedCluster) -> Vec<WantedCondition> {
     }
 }
 
+/// The condition `Ready` of a cluster that accepts writes, if its data may be that of a rehearsal, and the spec asks
+/// for a complete copy (decision 145).
+pub(super) fn not_ready(observed: &ObservedCluster) -> Option<WantedCondition> {
+    let cluster = &observed.cluster;
+    let wanted = cluster.spec.bootstrap.import.as_ref()?;
+    let made_with = observed.data_origin()?.bootstrap.import?;
+    let is_restored = cluster.status.as_ref().is_some_and(|it| it.restored.is_some());
+    (made_with.accept_missing_writes && !wanted.accept_missing_writes && !is_restored).then(|| {
+        let message = format!(
+            "the data is from an import with acceptMissingWrites, such as a rehearsal, so it may lack writes of the source, and an import never overwrites data; to keep the data, remove spec.bootstrap.import; {IMPORT_ANEW}"
+        );
+        WantedCondition::new(types::READY, false, reasons::IMPORT_INCOMPLETE, message)
+    })
+}
+
 fn source_changed(report: &ImportSummary) -> WantedCondition {
     if !report.changed_tables.is_empty() {
         let message = format!(

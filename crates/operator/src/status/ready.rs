@@ -6,7 +6,7 @@ use kube::ResourceExt as _;
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
 
 use super::{
-    conditions::problem, failover, first_primary::first_primary, first_standby, inputs::StatusInputs,
+    conditions::problem, failover, first_primary::first_primary, first_standby, import, inputs::StatusInputs,
     restore, volume_fault,
 };
 use crate::build::plan::actions::Progress;
@@ -61,7 +61,7 @@ fn phase_while_serving(inputs: &StatusInputs<'_>) -> Phase {
         | Progress::Restarting(_)
         | Progress::Scaling(_)
         | Progress::Upgrading(_) => Phase::Updating,
-        Progress::Settled if restore::skipped::not_ready(inputs.observed).is_some() => Phase::Degraded,
+        Progress::Settled if other_data(inputs.observed).is_some() => Phase::Degraded,
         Progress::Settled if facts.unready_side_cars().next().is_some() => Phase::Degraded,
         Progress::Settled if failover::is_blocked(inputs) => Phase::Degraded,
         Progress::Settled if facts.missing_in_any_pool().is_empty() => Phase::Healthy,
@@ -159,7 +159,7 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
             if inputs.commits_alone() { ", and commits alone until a standby has joined" } else { "" };
         let message = format!("{name} accepts writes in epoch {epoch}{alone}");
         let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
-        return restore::skipped::not_ready(inputs.observed).unwrap_or(ready);
+        return other_data(inputs.observed).unwrap_or(ready);
     }
     if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
         let next = if has_enough_voters(inputs, record) {
@@ -176,6 +176,11 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     let why = problem(inputs, &name.0).map_or_default(|why| format!(": {why}"));
     let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
     WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
+}
+
+/// The cluster accepts writes, but its data is not what `spec.bootstrap` asks for.
+fn other_data(observed: &ObservedCluster) -> Option<WantedCondition> {
+    restore::skipped::not_ready(observed).or_else(|| import::not_ready(observed))
 }
 
 /// Repeats the report of a candidate that waits without a limit, which names the remedies.

@@ -49,7 +49,9 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
         }
         (types::SPEC_VALID, false, _)
         | (types::ROLL_OUT_HALTED, true, _)
-        | (types::READY, false, reasons::RESTORE_SKIPPED) => Some(types::STALLED),
+        | (types::READY, false, reasons::RESTORE_SKIPPED | reasons::IMPORT_INCOMPLETE) => {
+            Some(types::STALLED)
+        }
         (types::READY | types::PROXY_READY, false, _)
         | (types::PROGRESSING | types::UPGRADE_BLOCKED, true, _)
         | (types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED)

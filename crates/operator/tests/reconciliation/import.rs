@@ -158,3 +158,19 @@ fn a_removal_cannot_turn_an_unfinished_import_into_an_empty_database() {
     assert!(!is_refused(&json!({}), &without_data()));
     assert!(!is_refused(&attempt("Done"), &healthy()));
 }
+
+#[test]
+fn the_data_of_a_rehearsal_is_not_ready_for_the_real_import() {
+    let rehearsal = IMPORT.replace("shop", "shop, acceptMissingWrites: true");
+    let (volumes, written) = (made_with(&rehearsal), done(json!({"changedTables": ["shop.public.orders"]})));
+    for cluster in [with_spec(IMPORT), living(IMPORT, &written)] {
+        let status = status_of(&cluster, &volumes);
+        assert_condition(&status, "Ready", "False", "ImportIncomplete");
+        assert_condition(&status, "Stalled", "True", "ImportIncomplete");
+        assert_eq!(status.phase, Some(Phase::Degraded));
+    }
+    let restored = living(IMPORT, &json!({"restored": {"lsn": "0/1"}}));
+    for cluster in [&with_spec(&rehearsal), &living(&rehearsal, &written), &with_spec(""), &restored] {
+        assert_condition(&status_of(cluster, &volumes), "Ready", "True", "Writable");
+    }
+}

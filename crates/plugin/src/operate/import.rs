@@ -3,15 +3,20 @@
 use anyhow::{Result, bail};
 use api::conditions::types;
 use api::requests::{Request as _, Restart};
-use api::{ImportPhase, PostgresCluster};
+use api::{ImportPhase, ImportStatus, PostgresCluster};
 use kube::ResourceExt as _;
 
 use super::follow::Progress;
 use crate::members;
 
+/// Whether the attempt will not open the cluster unless a user acts.
+fn has_ended(import: &ImportStatus) -> bool {
+    import.has_failed() || import.awaits_acceptance()
+}
+
 /// A restart would discard all that a running attempt has copied.
 pub(super) fn ensure_not_running(cluster: &PostgresCluster) -> Result<()> {
-    if let Some(import) = cluster.import_status().filter(|it| !it.has_failed()) {
+    if let Some(import) = cluster.import_status().filter(|it| !has_ended(it)) {
         bail!(
             "{} is importing, and a restart would discard what it has copied; to begin again anyway: kubectl annotate postgrescluster {} -n {} --overwrite {}={:.0}",
             import.member,
@@ -36,10 +41,10 @@ pub(super) fn progress(cluster: &PostgresCluster) -> Progress {
         };
     }
     match cluster.import_status() {
-        Some(import) if import.has_failed() && import.is_about(cluster) => {
+        Some(import) if has_ended(import) && import.is_about(cluster) => {
             Progress::Failed(import.join_obstacles())
         }
-        Some(import) if import.has_failed() => Progress::Running("waiting for the next attempt".to_owned()),
+        Some(import) if has_ended(import) => Progress::Running("waiting for the next attempt".to_owned()),
         Some(import) if import.phase != ImportPhase::Done => match import.percent() {
             Some(percent) if import.phase == ImportPhase::Rows => Progress::Percent(percent),
             _ => Progress::Running(import.phase.describe().to_owned()),
@@ -68,5 +73,19 @@ mod tests {
         assert!(matches!(after("GivenUp", "earlier"), Progress::Running(_)));
         assert_eq!(after("Rows", "now"), Progress::Percent(25));
         assert_eq!(after("Failed", "now"), Progress::Failed("no route".to_owned()));
+    }
+
+    #[test]
+    fn a_copy_that_lacks_writes_may_be_made_again() {
+        let finishing = |report| {
+            members::example(
+                json!({"bootstrap": {"import": {"host": "old", "user": "shop"}}}),
+                &json!({"import": {"phase": "Finishing", "member": "pg-0", "observedGeneration": 1,
+                    "obstacles": ["why"], "report": report}}),
+            )
+        };
+        let held = finishing(json!({"changedTables": ["shop.public.orders"]}));
+        assert!(ensure_not_running(&held).is_ok() && ensure_not_running(&finishing(json!(null))).is_err());
+        assert_eq!(progress(&held), Progress::Failed("why".to_owned()));
     }
 }

@@ -82,7 +82,7 @@ fn obstacle(cluster: &PostgresCluster, wanted: i32) -> Option<Progress> {
             "somebody, such as a GitOps tool, has set spec.instances to {instances}"
         )));
     }
-    let needs_correction = [reasons::CANNOT_INITIALISE, reasons::RESTORE_SKIPPED];
+    let needs_correction = [reasons::CANNOT_INITIALISE, reasons::RESTORE_SKIPPED, reasons::IMPORT_INCOMPLETE];
     let stuck = members::condition(cluster, types::READY)
         .filter(|it| wanted > 0 && needs_correction.contains(&it.reason.as_str()));
     Progress::of_obstacle(cluster).or_else(|| stuck.map(|it| Progress::Failed(it.message.clone())))

@@ -5,6 +5,7 @@ mod comparison;
 mod dump;
 mod guard;
 mod inventory;
+mod parameters;
 mod rows;
 mod search_path;
 mod snapshot;
@@ -67,10 +68,12 @@ impl<'a> DatabaseCopy<'a> {
     /// database has its final name, because some extensions can be created only there.
     pub(super) async fn try_schema(&self) -> Result<(), ImportFailure> {
         self.create_database().await?;
-        let dump =
-            SchemaArchive::dump(self.pg_dump.clone().arg("--schema-only"), self.target, &self.functions);
-        let archive = guard::unless_blocking(&self.source, Box::pin(dump)).await?;
         let mut session = self.source.session().await?;
+        let id = snapshot::export_for_trial(&mut session, self.plan).await?;
+        let pg_dump = self.pg_dump.clone().option("--snapshot", id).arg("--schema-only");
+        let dump = SchemaArchive::dump(pg_dump, self.target, &self.functions);
+        let archive = guard::unless_blocking(&self.source, Box::pin(dump)).await?;
+        session.execute("end the trial's snapshot", "COMMIT").await?;
         let tables = tables::list(&mut session, self.plan).await?;
         let inventory = Inventory::of_source(&mut session, self.plan).await?;
         session.close().await;
@@ -119,7 +122,7 @@ impl<'a> DatabaseCopy<'a> {
         let counting = Inventory::of_copy(self.target).await?.count_in_copy(self.target);
         let copy = Box::pin(self.target.unless_stalled(counting)).await?;
         comparison::compare(self.target.name, &inventory, &copy, changes)?;
-        comparison::compare_settings(self.source.settings(), self.target, changes).await?;
+        parameters::adopt(self.source.settings(), self.target, changes).await?;
         Ok(copied)
     }
 

@@ -106,7 +106,6 @@ pub async fn finish(
         let inside = open_local(layout, &database.target).await?;
         wide_rights::revoke_on_catalogs(&inside, &survey.owner, &mut changes).await?;
         privileged::note_remaining_access(&inside, &database.target, &mut changes).await?;
-        wide_rights::note_code_that_ran(&inside, &database.target, &mut changes).await?;
     }
     wide_rights::revoke_all_data(&session, &survey.owner, &mut changes).await?;
     for database in &survey.databases {

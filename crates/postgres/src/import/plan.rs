@@ -22,4 +22,6 @@ pub struct ImportPlan {
     pub exclude_extensions: Vec<String>,
     /// How many large tables are copied, and how many indexes are built, at the same time.
     pub jobs: usize,
+    /// The source's ordinary roles whose code may run as superuser.
+    pub trust_roles: Vec<String>,
 }

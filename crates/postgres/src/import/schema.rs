@@ -67,9 +67,21 @@ impl<'a> SchemaArchive<'a> {
     /// Restores all else that rows need. Returns the functions whose grants were skipped.
     pub(super) async fn restore_tables(&self) -> Result<Vec<String>, ImportFailure> {
         self.restore(self.ordinary_entries(), &["--section=pre-data"]).await?;
+        self.make_logged().await?;
         let (present, missing) = function_grants::split_by_presence(self.functions, self.target).await?;
         self.restore(EntryGroup::Only(present), &[]).await?;
         Ok(missing)
+    }
+
+    /// A source keeps unlogged rows through its restarts, but a cluster restarts by a switchover, which loses them.
+    /// At this point the tables have no rows to rewrite, and no foreign keys that would dictate an order.
+    async fn make_logged(&self) -> Result<(), ImportFailure> {
+        // The commits keep the lock table from filling up.
+        const ALTER: &str = "DO $$DECLARE relation regclass; BEGIN
+            FOR relation IN SELECT oid FROM pg_class WHERE relkind IN ('r', 'S') AND relpersistence = 'u' AND oid NOT IN
+                (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')
+            LOOP EXECUTE format('ALTER TABLE %s SET LOGGED', relation); COMMIT; END LOOP; END$$";
+        Ok(self.target.session().await?.batch("make the unlogged tables logged", ALTER).await?)
     }
 
     /// Also restores constraints, triggers and policies.

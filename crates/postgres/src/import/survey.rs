@@ -9,6 +9,7 @@ mod databases;
 mod obstacle;
 mod rights;
 mod roles;
+mod untrusted_code;
 
 use serde::Deserialize;
 
@@ -25,6 +26,7 @@ pub use rights::{Unreadable, UnreadableKind};
 pub(super) use databases::DatabaseGrant;
 pub(super) use obstacle::{listed, sql_name};
 pub(super) use roles::{Membership, SourceRole, SourceRoles, SourceSetting};
+pub(super) use untrusted_code::ensure_trusted;
 
 const OLDEST_SOURCE: Major = Major(12);
 
@@ -75,6 +77,7 @@ pub async fn survey_source(
         let mut source = ForeignSession::open(&plan.source, binaries, &database.name).await?;
         database.contents = contents::read(&mut source, plan).await?;
         findings.obstacles.extend(rights::find_unreadable(&mut source, plan).await?);
+        findings.obstacles.extend(untrusted_code::find(&mut source, plan).await?);
         source.close().await;
         database.check_locales(&local, &mut findings).await?;
         database.contents.check(&local, plan, &database.name, target_major, &mut findings).await?;

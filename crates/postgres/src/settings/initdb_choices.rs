@@ -1,5 +1,5 @@
 //! Keeps the values that `initdb` has chosen for `postgresql.conf`: date style, text search configuration,
-//! locale and time zone.
+//! locale and time zone. An import replaces them with those of its source.
 //!
 //! [`super::ServerSettings::write`] replaces `postgresql.conf`, so the values are kept in `initdb.conf` in
 //! the data directory. Clones and rewinds copy that file, so all members have the same values.
@@ -15,14 +15,40 @@ use crate::files::durable::{self, DurableError};
 const FILE: &str = "initdb.conf";
 
 /// The parameters that are kept. The other values that `initdb` writes are either PostgreSQL's built-in
-/// defaults (sizes and limits) or set by the agent (`lc_messages` and `log_timezone`).
-const CHOICES: &[&str] =
-    &["datestyle", "default_text_search_config", "lc_monetary", "lc_numeric", "lc_time", "timezone"];
+/// defaults (sizes and limits) or set by the agent (`lc_messages` and `log_timezone`). Every major version
+/// must know them, because an upgrade keeps the file.
+pub(crate) const CHOICES: &[&str] = &[
+    "datestyle",
+    "default_text_search_config",
+    "lc_monetary",
+    "lc_numeric",
+    "lc_time",
+    "timezone",
+    // Only an import sets these.
+    "array_nulls",
+    "bytea_output",
+    "extra_float_digits",
+    "intervalstyle",
+    "search_path",
+    "timezone_abbreviations",
+    "transform_null_equals",
+    "xmlbinary",
+    "xmloption",
+];
 
 /// Copies the [`CHOICES`] from `postgresql.conf` to [`FILE`]. Call this right after `initdb`.
 pub(crate) fn keep(data: &Path) -> Result<(), DurableError> {
     let written = read_file(&data.join("postgresql.conf"))?;
     durable::write(&data.join(FILE), only_choices(&written).as_bytes(), 0o600)
+}
+
+/// Replaces choices by the rendered lines `newer`. They apply when the configuration is next written.
+pub(crate) fn replace(data: &Path, newer: &str) -> Result<(), DurableError> {
+    let replaced: Vec<_> = newer.lines().filter_map(name_in).collect();
+    let older = lines(data)?;
+    let kept = older.lines().filter(|line| name_in(line).is_some_and(|name| !replaced.contains(&name)));
+    let text: String = kept.chain(newer.lines()).flat_map(|line| [line, "\n"]).collect();
+    durable::write(&data.join(FILE), text.as_bytes(), 0o600)
 }
 
 /// Gives an upgraded data directory the choices of the old one.
@@ -47,11 +73,12 @@ fn read_file(path: &Path) -> Result<String, DurableError> {
     std::fs::read_to_string(path).map_err(DurableError::at("read", path))
 }
 
+fn name_in(line: &str) -> Option<String> {
+    line.split_once('=').map(|(name, _)| name.trim().to_ascii_lowercase())
+}
+
 fn only_choices(text: &str) -> String {
-    let is_choice = |line: &&str| {
-        let name = line.split_once('=').map(|(name, _)| name.trim().to_ascii_lowercase());
-        name.is_some_and(|name| CHOICES.contains(&name.as_str()))
-    };
+    let is_choice = |line: &&str| name_in(line).is_some_and(|name| CHOICES.contains(&name.as_str()));
     text.lines().filter(is_choice).flat_map(|line| [line, "\n"]).collect()
 }
 

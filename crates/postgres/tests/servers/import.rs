@@ -8,3 +8,4 @@ mod live_source;
 mod obstacles;
 mod rights;
 mod roles;
+mod untrusted_code;

@@ -67,7 +67,8 @@ async fn describe_source(source: &Endpoint, expected: &Expected<'_>) -> Result<B
     dump.args(expected.excluded_schemas.iter().map(|it| format!("--exclude-schema={it}")));
     dump.args(expected.excluded_extensions.iter().map(|it| format!("--exclude-extension={it}")));
     let schema = expected.rename(&output_of(&mut dump).await?);
-    let mut facts: BTreeSet<String> = definitions(&schema).map(passed_to_superuser).collect();
+    let mut facts: BTreeSet<String> =
+        definitions(&schema).map(passed_to_superuser).map(made_logged).collect();
     facts.extend(contents(source, expected.source_database, expected.excluded_schemas).await?);
     let owner = if expected.postgres_becomes == expected.owner { "postgres" } else { expected.owner };
     facts.extend(roles(source, true, owner).await?.lines().map(|it| expected.rename(it)));
@@ -115,6 +116,18 @@ fn passed_to_superuser(definition: String) -> String {
     } else {
         definition
     }
+}
+
+/// A partitioned table has no rows, and stays as it is. A line of its own gives an identity's sequence another
+/// persistence than that of its table.
+fn made_logged(definition: String) -> String {
+    if definition.contains("\nPARTITION BY ") {
+        return definition;
+    }
+    definition
+        .replace("CREATE UNLOGGED ", "CREATE ")
+        .replace("\n    UNLOGGED\n", "\n")
+        .replace("\n    LOGGED\n", "\n")
 }
 
 async fn contents(server: &Endpoint, database: &str, excluded_schemas: &[&str]) -> Result<Vec<String>> {

@@ -59,6 +59,7 @@ impl ImportingCluster {
         self.source.admin().sql("postgres", SHOP_AND_OWNER).await?;
         fill_shop(&self.source.admin(), "shop", "shop").await?;
         request_import(&self.cluster, &self.source, "shop", "shop");
+        trust(&self.cluster, "shop");
         Ok(())
     }
 
@@ -94,6 +95,11 @@ impl ImportingCluster {
 /// Creates the application's objects as `owner`, and the roles `readers` and `reporter`.
 pub(super) async fn fill_shop(admin: &Endpoint, database: &str, owner: &str) -> Result<()> {
     admin.sql(database, &format!("\\set owner {owner}\n{}", include_str!("sql/shop.sql"))).await.map(drop)
+}
+
+/// [`fill_shop`] creates a function that a restore may call.
+pub(super) fn trust(cluster: &TestCluster, owner: &str) {
+    cluster.change_settings(&json!({"import": {"trustRoles": [owner]}}));
 }
 
 /// Asks for the import of `database` as `user`, for the owner `shop`.

@@ -143,6 +143,9 @@ impl Imitation {
         fill_shop(&admin, self.expected.source_database, self.tables_belong_to).await?;
         let import = apply_manifest(cluster, self.manifest, SOURCE_HOST, SOURCE_PORT)?;
         put_secrets(cluster, &import, &importing.source.authority, self.tls_keys)?;
+        if self.tables_belong_to != "postgres" {
+            fixture::trust(cluster, self.tables_belong_to);
+        }
 
         let before = admin.sql("postgres", NEXT_TRANSACTION).await?;
         importing.import().await?;
@@ -209,6 +212,7 @@ async fn from_matriarch(binaries: &Binaries) -> Result<()> {
         let [source, target] = [&old, &new].map(|it| Endpoint::superuser_of(it.member("pg-0")));
         fill_shop(&source, "app", "app").await?;
         put_secrets(&new, &apply_manifest(&new, MANIFEST, &host, ports::POSTGRES)?, &authority, &["ca.crt"])?;
+        fixture::trust(&new, "app");
         for member in &new.members {
             member.start();
         }

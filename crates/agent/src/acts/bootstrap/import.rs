@@ -5,6 +5,7 @@
 
 mod attempt;
 pub(crate) mod credentials;
+mod late_writes;
 mod loading_server;
 mod own_thread;
 pub(crate) mod report;
@@ -56,7 +57,7 @@ pub(super) async fn import(
 
 /// Other edits, such as of parameters or `init.sql`, apply without the loss of a copy that may have taken hours.
 fn is_same_import(before: &MemberSettings, now: &MemberSettings) -> bool {
-    before.import == now.import
+    before.import.as_ref().zip(now.import.as_ref()).is_some_and(|(before, now)| before.is_same_copy(now))
         && before.init.is_same_but_for_sql(&now.init)
         && restore::is_same_restore(before, now)
 }
@@ -140,6 +141,7 @@ mod tests {
             (with(r#", "init": {"owner": "shop"}"#), false),
             (with(r#", "restore": {"repository": "main", "optional": true}"#), false),
             (settings(r#", "import": {"host": "other", "user": "shop"}"#), false),
+            (settings(r#", "import": {"host": "old", "user": "shop", "acceptMissingWrites": true}"#), true),
             (settings(""), false),
         ] {
             assert_eq!(is_same_import(&with(""), &now), is_same, "{now:?}");

@@ -49,7 +49,7 @@ fn report(report: &ImportSummary) -> Vec<String> {
     let ImportSummary {
         source,
         snapshot_at,
-        // The condition `ImportSourceChanged` shows these two.
+        // An obstacle or the condition `ImportSourceChanged` shows these two.
         changed_tables: _,
         changes_unknown: _,
         databases_left_out,

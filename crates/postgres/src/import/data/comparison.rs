@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::inventory::Inventory;
-use crate::import::foreign::ServerSetting;
 use crate::import::globals::Changes;
 use crate::import::survey::{Obstacle, Obstacles};
-use crate::import::target::TargetDatabase;
 use crate::import::{ImportFailure, printable};
 
 /// A dump leaves an extension's tables to `CREATE EXTENSION`, also those that were added to it later.
@@ -88,33 +86,4 @@ fn note_standard_rows(database: &str, source: &Inventory, changes: &mut Changes)
              made to them in",
         );
     }
-}
-
-/// Notes the source server's parameters that can change the answer of a query, and have another value here.
-pub(super) async fn compare_settings(
-    settings: &[ServerSetting],
-    target: TargetDatabase<'_>,
-    changes: &mut Changes,
-) -> Result<(), ImportFailure> {
-    // This session overrides some parameters, so their values come from the files.
-    const DIFFERENT: &str = "SELECT ARRAY(
-        SELECT format('%s: %s', name, theirs) FROM unnest($1::text[], $2::text[]) source (name, theirs)
-          JOIN pg_settings s USING (name)
-         WHERE category ~ '^(Client Connection Defaults|Version and Platform)'
-           AND theirs <> CASE WHEN s.source <> 'client' THEN setting ELSE coalesce(
-                   (SELECT f.setting FROM pg_file_settings f WHERE lower(f.name) = lower(s.name)
-                     ORDER BY seqno DESC LIMIT 1), boot_val) END
-         ORDER BY 1)";
-    let of_server = ["configuration file", "command line", "environment variable"];
-    let settings = settings.iter().filter(|it| of_server.contains(&it.source.as_str()));
-    let (names, values): (Vec<_>, Vec<_>) = settings.map(|it| (&it.name, &it.value)).unzip();
-    let session = target.session().await?;
-    let different: Vec<String> =
-        session.value("compare the parameters", DIFFERENT, &[&names, &values]).await?;
-    changes.note_each(
-        target.name,
-        &different,
-        "queries may answer differently until spec.postgres.parameters has the source's values",
-    );
-    Ok(())
 }

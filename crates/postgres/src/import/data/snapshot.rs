@@ -14,7 +14,7 @@ use tokio_postgres::error::SqlState;
 use super::inventory::Inventory;
 use super::tables::{self, SourceTable, TableOid};
 use crate::import::foreign::{ForeignDatabase, ForeignError, ForeignSession, LOCK_PATIENCE};
-use crate::import::{ImportFailure, ImportPlan, printable};
+use crate::import::{ImportFailure, ImportPlan, printable, survey};
 
 /// A session that waited for one table while it held others could make a client the victim of a deadlock.
 const LOCK: &str = "
@@ -27,6 +27,23 @@ const LOCKED: &str = "
 const LOCK_RETRY: Duration = Duration::from_secs(1);
 /// Proxies and scripts end sessions that are idle for long.
 const PING_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Deserialize)]
+struct ExportedSnapshot {
+    id: String,
+}
+
+/// Begins a transaction in `session`, and returns the id of its snapshot if that has no untrusted code.
+pub(super) async fn export_for_trial(
+    session: &mut ForeignSession,
+    plan: &ImportPlan,
+) -> Result<String, ImportFailure> {
+    session.execute("begin a transaction", "BEGIN ISOLATION LEVEL REPEATABLE READ").await?;
+    let ExportedSnapshot { id } =
+        session.row("export the trial's snapshot", "SELECT pg_export_snapshot() AS id", &[]).await?;
+    survey::ensure_trusted(session, plan).await?;
+    Ok(id)
+}
 
 /// A session whose transaction has locked the tables.
 pub(super) struct TableLocks(ForeignSession);
@@ -63,10 +80,6 @@ impl LockedSnapshot {
         source: &ForeignDatabase,
         plan: &ImportPlan,
     ) -> Result<Self, ImportFailure> {
-        #[derive(Deserialize)]
-        struct ExportedSnapshot {
-            id: String,
-        }
         let held: Vec<TableOid> = locker.rows("list the import's locks", LOCKED, &[]).await?;
         let held: HashSet<u32> = held.iter().map(|table| table.oid).collect();
         let mut exporter = source.session().await?.with_timeout(LOCK_PATIENCE);
@@ -77,6 +90,7 @@ impl LockedSnapshot {
         if let Some(table) = tables.iter().find(|table| !held.contains(&table.oid)) {
             return Err(ImportFailure::TableNotLocked(printable(&table.label)));
         }
+        survey::ensure_trusted(&mut exporter, plan).await?;
         Ok(Self { locker, exporter, id, tables })
     }
 

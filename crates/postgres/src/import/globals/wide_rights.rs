@@ -127,28 +127,3 @@ pub(super) async fn note_attributes(
     }
     Ok(())
 }
-
-/// A restore folds constants and checks constraints with its own rights.
-pub(super) async fn note_code_that_ran(
-    session: &Session,
-    database: &str,
-    changes: &mut Changes,
-) -> Result<(), SqlError> {
-    const OWNERS: &str = "SELECT ARRAY(
-        SELECT rolname::text FROM pg_roles WHERE NOT rolsuper AND oid IN (
-            SELECT proowner FROM pg_proc p WHERE provolatile = 'i' OR oid IN (SELECT refobjid FROM pg_depend
-                WHERE refclassid = 'pg_proc'::regclass AND classid = 'pg_constraint'::regclass)
-            UNION
-            SELECT coalesce(relowner, typowner) FROM pg_constraint
-              LEFT JOIN pg_class c ON c.oid = conrelid LEFT JOIN pg_type t ON t.oid = contypid,
-                   regexp_matches(conbin::text, 'funcid ([0-9]+)', 'g') id
-             WHERE id[1]::oid IN (SELECT oid FROM pg_proc WHERE provolatile = 'v'))
-         ORDER BY 1)";
-    let owners: Vec<String> = session.value("find the owners of code that has run", OWNERS, &[]).await?;
-    changes.note_each(
-        database,
-        &owners,
-        "functions of these roles may have run as superuser during the copy, so keep it only if you trust them",
-    );
-    Ok(())
-}

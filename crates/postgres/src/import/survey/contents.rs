@@ -21,7 +21,6 @@ const REFUSED_EXTENSIONS: [&str; 2] = ["citus", "timescaledb"];
 pub(crate) struct SourceContents {
     pub(super) bytes: u64,
     pub(super) tables: u64,
-    has_money: bool,
     pub(crate) schemas: Vec<String>,
     /// Each extension with its schema.
     extensions: BTreeMap<String, String>,
@@ -40,6 +39,8 @@ pub(crate) struct SourceContents {
     pub(crate) excluded_event_triggers: Vec<String>,
     is_standby: bool,
     unlogged: Vec<String>,
+    /// The unlogged tables and sequences that belong to no extension.
+    made_logged: Vec<String>,
     /// The foreign servers with a user mapping whose options may be hidden from the importing role.
     hidden_mappings: Vec<String>,
 }
@@ -57,7 +58,6 @@ const CONTENTS: &str = "
                  WHERE oid IN (SELECT unnest(ARRAY[oid, reltoastrelid]) FROM excluded_relations))) AS bytes,
            (SELECT count(*) FROM pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't'
                AND relnamespace NOT IN (TABLE excluded)) AS tables,
-           EXISTS (SELECT FROM pg_attribute WHERE atttypid IN ('money'::regtype, 'money[]'::regtype)) AS has_money,
            ARRAY(SELECT DISTINCT jsonb_build_array(extname, pg_get_userbyid(relowner)) FROM pg_extension e
                    JOIN pg_depend ON refclassid = 'pg_extension'::regclass AND refobjid = e.oid AND deptype = 'e'
                    JOIN pg_class c ON classid = 'pg_class'::regclass AND c.oid = objid AND relkind IN ('r', 'p')
@@ -85,6 +85,10 @@ const CONTENTS: &str = "
            ARRAY(SELECT nspname || '.' || relname FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace
                   WHERE relkind = 'r' AND relpersistence = 'u'
                     AND n.oid NOT IN (TABLE excluded) ORDER BY 1) AS unlogged,
+           ARRAY(SELECT nspname || '.' || relname FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace
+                  WHERE relkind IN ('r', 'S') AND relpersistence = 'u' AND n.oid NOT IN (TABLE excluded)
+                    AND c.oid NOT IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e')
+                  ORDER BY 1) AS made_logged,
            pg_is_in_recovery() AS is_standby,
            ARRAY(SELECT DISTINCT srvname FROM pg_user_mappings
                   WHERE umoptions IS NULL AND NOT current_setting('is_superuser')::bool ORDER BY 1) AS hidden_mappings";
@@ -169,18 +173,11 @@ impl SourceContents {
 
     /// Names what is copied from the database `name`, but needs attention afterwards.
     fn add_notes(&self, name: &str, notes: &mut Vec<String>) {
-        if !self.unlogged.is_empty() {
+        if !self.made_logged.is_empty() {
             notes.push(format!(
-                "the unlogged tables {} in the database {} are emptied by the next change of primary, as \
-                 when backups are turned on: keep their rows with ALTER TABLE ... SET LOGGED",
-                listed(&self.unlogged),
-                sql_name(name)
-            ));
-        }
-        if self.has_money {
-            notes.push(format!(
-                "the database {} has columns of the type money, whose currency and decimals depend on lc_monetary: \
-                 give it the source's value in spec.postgres.parameters",
+                "{} in the database {} were unlogged and are logged now, because each change of primary would empty \
+                 them: run ALTER TABLE ... SET UNLOGGED for those whose rows may be lost",
+                listed(&self.made_logged),
                 sql_name(name)
             ));
         }

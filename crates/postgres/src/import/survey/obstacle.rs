@@ -60,6 +60,13 @@ pub enum Obstacle {
     LockTable { tables: u64, advised: u64 },
     #[error("{0}")]
     Unreadable(Box<Unreadable>),
+    /// `roles` are the owners of `objects`, and the roles that are trusted already.
+    #[error(
+        "code of ordinary roles in the database {} could run as superuser during the copy: review it, and add \
+         `trustRoles: {}` to bootstrap.import, or drop it on the source. It is {}",
+        sql_name(.database), yaml_list(.roles), listed(.objects)
+    )]
+    UntrustedCode { database: String, objects: Vec<String>, roles: Vec<String> },
     #[error(
         "the source is a standby, which lacks the rows of the unlogged tables {} in the database {}: write the \
          primary in bootstrap.import.host", listed(.tables), sql_name(.database)

@@ -1,7 +1,9 @@
 //! Tests that the application works in the copy, or that an obstacle or the report says what differs.
 
-use super::fixture::{ImportLab, message_of};
-use crate::common::{TestQueries, each_major};
+use postgres::catalog::roles::ensure_member_group;
+
+use super::fixture::{ImportLab, PASSWORD, message_of};
+use crate::common::{PgMember, TestQueries, connect, each_major};
 
 const PROVIDED: &str = "
     SET search_path = public;
@@ -21,16 +23,44 @@ each_major!(long_an_event_trigger_stays_behind_with_its_schema, async |lab| {
 
 each_major!(long_the_report_names_other_settings_and_missing_objects, async |lab| {
     let lab = ImportLab::new(&lab).await;
-    lab.source.override_setting("timezone = 'Asia/Tokyo'\nsearch_path = 'public, ext'").await;
+    lab.source.override_setting("gin_fuzzy_search_limit = 77\ndefault_text_search_config = 'no.such'").await;
     let objects = "CREATE TABLE t (); CREATE PUBLICATION feed FOR TABLE t;
         CREATE UNLOGGED TABLE cache (); CREATE EXTENSION citext VERSION '1.4'";
     lab.application().await.sql(objects).await;
     let notes = lab.import().await.unwrap().catalog.notes.join("\n");
-    for part in
-        ["Asia/Tokyo", "public, ext", "publication feed", "extension citext: version 1.4", "SET LOGGED"]
-    {
+    let left =
+        r#"has the source's values: "default_text_search_config: no.such", "gin_fuzzy_search_limit: 77""#;
+    for part in [left, "publication feed", "extension citext: version 1.4", "SET UNLOGGED"] {
         assert!(notes.contains(part), "{part}: {notes}");
     }
+});
+
+each_major!(the_copy_answers_as_its_source_and_a_standby_has_all_rows, async |lab| {
+    const PARAMETERS: &str = "timezone = 'Asia/Tokyo'\ndatestyle = 'ISO, DMY'\nintervalstyle = iso_8601
+        default_text_search_config = german\nsearch_path = '\"it''s\", public'";
+    const UNLOGGED: &str = "
+        CREATE UNLOGGED TABLE a (id serial PRIMARY KEY, b int); CREATE UNLOGGED TABLE b (id int PRIMARY KEY REFERENCES a);
+        ALTER TABLE a ADD FOREIGN KEY (b) REFERENCES b; INSERT INTO a DEFAULT VALUES; INSERT INTO b VALUES (1);
+        CREATE UNLOGGED SEQUENCE tickets START 7";
+    const ANSWERS: &str =
+        "SELECT concat_ws(' ', to_timestamp(0)::timestamp, '01/02/2003'::date, interval '1 day',
+        to_tsvector('Katzen'), current_setting('search_path'))";
+    let mut lab = ImportLab::new(&lab).await;
+    lab.source.override_setting(PARAMETERS).await;
+    lab.application().await.sql(UNLOGGED).await;
+    lab.import().await.unwrap();
+    lab.target.create_application("shop", PASSWORD).await;
+    ensure_member_group(&lab.target.session().await).await.unwrap();
+
+    let standby = PgMember::standby_of(&mut lab.target, 20).await;
+    let mut answers = Vec::new();
+    for member in [&lab.source, &standby] {
+        let client = connect(member.tcp_config("shop").dbname("shop").password(PASSWORD)).await.unwrap();
+        answers.push(client.query_one(ANSWERS, &[]).await.unwrap().get::<_, String>(0));
+    }
+    let rows = "SELECT a.id + b.id + last_value FROM public.a, public.b, public.tickets";
+    let rows = standby.session_in("shop").await.value::<i64>("read the rows", rows, &[]).await;
+    assert_eq!((&answers[1], rows.ok()), (&answers[0], Some(9)));
 });
 
 each_major!(long_the_owner_keeps_its_trusted_extension, async |lab| {
@@ -67,17 +97,17 @@ each_major!(long_views_are_filled_with_statistics, async |lab| {
 });
 
 each_major!(long_rows_may_need_the_search_path, async |lab| {
-    let lab = ImportLab::new(&lab).await;
+    let mut lab = ImportLab::new(&lab).await;
+    lab.plan.trust_roles = vec!["shop".into()];
     let generated = "CREATE SCHEMA shop; CREATE EXTENSION unaccent SCHEMA shop; SET search_path = public, shop;
         CREATE FUNCTION fold(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS 'BEGIN RETURN unaccent($1); END';
         CREATE TABLE towns (name text, key text GENERATED ALWAYS AS (fold(name)) STORED);
         INSERT INTO towns VALUES ('Köln')";
     lab.application().await.sql(generated).await;
-    let notes = lab.import().await.unwrap().catalog.notes.join("\n");
+    lab.import().await.unwrap();
     let copy = lab.target.session_in("shop").await;
     assert_eq!(copy.get::<String>("SELECT key FROM public.towns").await, "Koln");
     assert!(copy.get::<bool>("SELECT proconfig IS NULL FROM pg_proc WHERE proname = 'fold'").await);
-    assert!(notes.contains("as superuser") && notes.ends_with(r#""shop""#), "{notes}");
 });
 
 each_major!(long_a_table_that_was_added_to_an_extension_is_not_lost, async |lab| {

@@ -88,6 +88,7 @@ each_major!(long_the_check_gives_remedies_and_shows_no_password, async |lab| {
 
 each_major!(long_a_failed_index_names_its_cause_and_no_value, async |lab| {
     let mut lab = ImportLab::new(&lab).await;
+    lab.plan.trust_roles = vec!["shop".into()];
     let function = "CREATE OR REPLACE FUNCTION key(text) RETURNS text LANGUAGE plpgsql IMMUTABLE AS";
     let table = "CREATE TABLE t AS SELECT unnest('{hush,HUSH}'::text[]) AS name; CREATE UNIQUE INDEX ON t (key(name))";
     lab.application().await.sql(&format!("{function} 'BEGIN RETURN $1; END'; {table}")).await;
@@ -134,6 +135,7 @@ each_major!(long_a_pooler_that_ignores_options_is_refused, async |lab| {
 
 each_major!(long_a_function_that_refuses_a_row_does_not_show_it, async |lab| {
     let mut lab = ImportLab::new(&lab).await;
+    lab.plan.trust_roles = vec!["shop".into()];
     let function = "CREATE OR REPLACE FUNCTION valid(text) RETURNS bool LANGUAGE plpgsql AS";
     let table = "CREATE TABLE t (name text CHECK (valid(name))); INSERT INTO t VALUES ('hush')";
     lab.application().await.sql(&format!("{function} 'BEGIN RETURN true; END'; {table}")).await;

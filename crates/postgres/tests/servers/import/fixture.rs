@@ -65,6 +65,7 @@ impl ImportLab {
             exclude_schemas: Vec::new(),
             exclude_extensions: Vec::new(),
             jobs: 2,
+            trust_roles: Vec::new(),
         };
         Self { source, target: empty_member(lab, 10).await, plan, progress: Arc::default(), targets: 1 }
     }

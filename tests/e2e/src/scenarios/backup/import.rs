@@ -12,6 +12,7 @@ use crate::cluster::{Cluster, FORM_TIMEOUT, HEAL_TIMEOUT, clusters};
 use crate::faults::OperatorDeployment;
 use crate::plugin::PluginUser;
 use crate::scenarios::import::{ORDERS, app_secret, wait_for_import};
+use crate::snapshot::ClusterSnapshot;
 use crate::wait;
 use crate::walkthrough::ManualWalkthrough;
 use crate::world::E2eWorld;
@@ -26,7 +27,7 @@ const SLOW_ORDERS: &str = "SET ROLE app; SET test.pause = 0;
 
 /// This scenario fails if:
 /// - the plugin's bar stands still, or the import does not finish after its pod is deleted,
-/// - a write after the snapshot is not reported, or the source's password shows anywhere,
+/// - a write after the snapshot does not keep the copy closed until it is accepted, or the source's password shows anywhere,
 /// - a standby or the backup lacks imported rows, or
 /// - the same manifest imports stale data although there are backups.
 pub(crate) async fn import_and_recover(world: &E2eWorld) -> Result<()> {
@@ -40,7 +41,8 @@ pub(crate) async fn import_and_recover(world: &E2eWorld) -> Result<()> {
     let password = app_secret(world, &old, "password").await?;
 
     let restore = json!({"repository": "main", "optional": true});
-    let change = json!({"spec": {"backup": store::backup(), "bootstrap": {"restore": restore}}});
+    let bootstrap = json!({"restore": restore, "import": {"trustRoles": ["app"]}});
+    let change = json!({"spec": {"backup": store::backup(), "bootstrap": bootstrap}});
     let new = Cluster::from_example(world, &home, "import/matriarch.yaml", &change).await?;
     let begun = wait_for_bar(world, &user, |percent| percent < 70).await?;
     let reached = wait_for_bar(world, &user, |percent| percent > begun).await?;
@@ -52,6 +54,12 @@ pub(crate) async fn import_and_recover(world: &E2eWorld) -> Result<()> {
     new.delete_pod(world, &status.context("nobody imports")?.member, None).await?;
     wait_for_bar(world, &user, |percent| percent < reached).await?;
     sql(world, &old, "INSERT INTO orders VALUES (4002)").await?;
+    let is_held = |it: &ClusterSnapshot| {
+        it.status().and_then(|it| it.import.as_ref()).is_some_and(|it| it.awaits_acceptance())
+    };
+    new.wait_until(world, "the copy is complete and closed", FORM_TIMEOUT, is_held).await?;
+    expect_condition(world, &new, types::READY, "False", "app.public.orders").await?;
+    new.patch(world, &json!({"spec": {"bootstrap": {"import": {"acceptMissingWrites": true}}}})).await?;
     wait_for_import(world, &new, 3).await?;
     expect_condition(world, &new, types::IMPORT_SOURCE_CHANGED, "True", "app.public.orders").await?;
     world.say(user.expect_words(3, "status pg", types::IMPORT_SOURCE_CHANGED).await?);

@@ -13,7 +13,7 @@ use postgres::import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, 
 use tokio::sync::mpsc;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
-use super::{POLL_INTERVAL, loading_server, own_thread, report, retries};
+use super::{POLL_INTERVAL, late_writes, loading_server, own_thread, report, retries};
 use crate::acts::bootstrap::first_start::{self, NewData};
 use crate::acts::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::acts::bootstrap::{init_sql, initialise};
@@ -59,10 +59,11 @@ pub(super) async fn run_attempt(
         }
     };
     loading_server::stop_and_flush(context, binaries).await?;
+    let source = import.source(&settings.init);
+    late_writes::wait_until_accepted(context, &settings, source.clone(), &copied).await?;
     let attempt = start_with_newest_spec(context, binaries).await?;
     first_start::provision_and_stop(context, &attempt, NewData::Imported(&attempt.sql)).await?;
     loading_server::ensure_stopped_cleanly(&context.server, binaries).await?;
-    let source = import.source(&attempt.settings.init);
     context.memory.import.send_modify(|status| report::add_summary(status, source, copied));
     Ok(())
 }
@@ -98,6 +99,7 @@ fn plan(source: ForeignServer, import: &Import, init: &Init) -> ImportPlan {
         exclude_schemas: import.exclude_schemas.clone(),
         exclude_extensions: import.exclude_extensions.clone(),
         jobs: import.jobs.into(),
+        trust_roles: import.trust_roles.clone(),
     }
 }
 
