@@ -84,8 +84,8 @@ pub struct PostgresBackupStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub repository: Option<String>,
-    /// The directory in the repository that holds a requested backup. A major upgrade begins another one, and
-    /// so does a site's takeover. With `spec.site`, scheduled backups have this field too.
+    /// The directory in the repository that holds the backup. A restore, a major upgrade and a site's takeover
+    /// each begin another one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 63))]
     pub cluster_uid: Option<String>,

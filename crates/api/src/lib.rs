@@ -34,9 +34,11 @@ pub mod site;
 mod size;
 pub mod text;
 pub mod trial_restore;
+pub mod volume_deletion;
 
 pub use agent_revision::{AgentRevision, Capability, OlderMembers};
 pub use backups::PostgresBackup;
+pub use cluster::status::PodCheck;
 pub use cluster::{
     ArchiveGap, Azure, Backup, BackupSource, BackupStatus, BackupType, Bootstrap, DeletionPolicy, Durability,
     DurabilityMode, Failover, GapCause, Gcs, HbaSecret, ImagePullPolicy, Init, IpFamilyPolicy, LastBackup,

@@ -121,14 +121,15 @@ fn build_members(
     cluster: &ValidatedCluster,
     templates: &PoolTemplates,
 ) -> DesiredMembers {
-    let volumes = VolumeReplacement::decide(observed, cluster);
+    let targets = templates.targets();
+    let volumes = VolumeReplacement::decide(observed, cluster, &targets);
     let requested = RequestedSteps {
         new_volume: volumes.verdict.as_ref().and_then(|verdict| verdict.step.clone()),
         reclone: requests::reclone::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
         promote: requests::promote::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
         switchover: requests::switchover::decide(observed, Some(cluster)).and_then(|verdict| verdict.step),
     };
-    let plan = plan::make_plan(&observed.facts, &templates.targets(), &requested);
+    let plan = plan::make_plan(&observed.facts, &targets, &requested);
     let mut members = DesiredMembers {
         progress: logical_slots::progress(observed, &plan),
         mode_refusal: None,

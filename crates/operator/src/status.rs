@@ -5,7 +5,7 @@
 //! fields, such as `master`, `epoch` and `members` (K19).
 
 use api::{
-    Phase, PostgresCluster, PostgresClusterStatus,
+    Phase, PodCheck, PostgresCluster, PostgresClusterStatus,
     conditions::{reasons, types},
     names,
     names::DEFAULT_POOL,
@@ -183,8 +183,17 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
         requests: inputs.requests.clone(),
         upgrade: inputs.upgrade.clone(),
         pinned: inputs.choices.as_ref().or(upgraded.as_ref()).map(Choices::to_status).or(before.pinned),
+        pod_check: Some(Box::new(pod_check(inputs))),
         conditions: merge(&before.conditions, conditions::all(inputs), cluster.metadata.generation, *now),
         ..PostgresClusterStatus::default()
+    }
+}
+
+fn pod_check(inputs: &StatusInputs<'_>) -> PodCheck {
+    let cut = |text: &String| text.chars().take(PodCheck::MAX_CHARS).collect::<String>();
+    PodCheck {
+        request: inputs.observed.cluster.annotations().get(names::labels::CHECK_PODS).map_or_default(cut),
+        obstacle: inputs.successor_obstacle.as_ref().map(cut),
     }
 }
 

@@ -160,6 +160,10 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub pinned: Option<Pinned>,
 
+    /// Whether the members' pods could be created again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pod_check: Option<Box<PodCheck>>,
+
     /// Fields of the spec that are fixed once there is data, but may be changed now, because their value may
     /// not be the one that the data was made with. `storage.storageClass` can always be changed, and only
     /// older operators list it.
@@ -195,6 +199,25 @@ impl super::PostgresCluster {
         };
         self.status.as_ref().is_some_and(|status| *status != default)
     }
+}
+
+/// What the operator knows about the next pods of the members.
+#[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct PodCheck {
+    /// The value that the annotation `matriarch.dev/check-pods` had at this check, or empty.
+    #[serde(default)]
+    #[schemars(length(max = 1024))]
+    pub request: String,
+    /// Why a new pod could not start, and what to do.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schemars(length(max = 1024))]
+    pub obstacle: Option<String>,
+}
+
+impl PodCheck {
+    /// The length of both fields that the schema allows.
+    pub const MAX_CHARS: usize = 1024;
 }
 
 /// The revisions of a cluster's session proxies. A proxy has the revision of the agent in its image.

@@ -104,6 +104,11 @@ pub const REPLACE_VOLUMES: &str = "matriarch.dev/replace-volumes";
 /// Annotation on a PVC that is to be replaced. The PVC does not grow, and its size does not count for
 /// other volumes.
 pub const RETIRED: &str = "matriarch.dev/retired";
+/// Annotation on the PVC of a member that has reported diverged WAL, because a member that is down reports nothing.
+pub const DIVERGED_WAL: &str = "matriarch.dev/diverged-wal";
+/// Annotation on a PostgresCluster: while it is set, the operator tries a new pod of each pool as a dry run, and
+/// repeats the value in `status.podCheck.request`.
+pub const CHECK_PODS: &str = "matriarch.dev/check-pods";
 /// Annotation on a PostgresCluster, in which `kubectl matriarch stop` keeps `spec.instances` for `start`.
 pub const INSTANCES_BEFORE_STOP: &str = "matriarch.dev/instances-before-stop";
 /// Marks the objects of `kubectl matriarch restore --in-place`. It is a label with the cluster's name on the ConfigMap

@@ -4,7 +4,8 @@
 //! StatefulSet and one for a pod. After a refusal, the members keep the last good template (K12). This
 //! module's tests are in `tests/reconciliation/dry_run.rs`.
 //!
-//! What was accepted once may be refused later, so the successor of each working pod gets a dry run too.
+//! What was accepted once may be refused later, so the successor of each working pod gets a dry run too. The plugin
+//! asks for the same before it stops a cluster for a restore.
 
 use std::collections::BTreeSet;
 
@@ -95,17 +96,28 @@ async fn find_refused_successor(
     observed: &ObservedCluster,
     members: &DesiredMembers,
 ) -> Option<(PoolId, String)> {
-    for name in &members.plan.outgoing {
-        let Some((pod, member)) = observed.objects.pod(name).zip(observed.facts.member(name)) else {
-            continue;
-        };
-        let set = members.pools.get(&member.pool).map_or(&members.stateful_set, |pool| &pool.stateful_set);
-        let why = match find_pod_refusal(calls, set, pod).await {
+    let set_of = |pool: &PoolId| members.pools.get(pool).map_or(&members.stateful_set, |it| &it.stateful_set);
+    let outgoing = |name: &String| {
+        Some((observed.facts.member(name)?.pool.clone(), observed.objects.pod(name)?.clone()))
+    };
+    let mut replaced: Vec<(PoolId, Pod)> = members.plan.outgoing.iter().filter_map(outgoing).collect();
+    if observed.cluster.annotations().contains_key(names::labels::CHECK_PODS) {
+        for pool in [&PoolId::Default].into_iter().chain(members.pools.keys()) {
+            let set = set_of(pool);
+            let pod = next_replaced(set, &observed.objects.pods).unwrap_or_else(|| first_pod(set));
+            // A quota need not have room for a pool that is stopped while the others run.
+            if set.spec.replicas != Some(0) || *pool == PoolId::Default {
+                replaced.push((pool.clone(), pod));
+            }
+        }
+    }
+    for (pool, pod) in replaced {
+        let why = match find_pod_refusal(calls, set_of(&pool), &pod).await {
             Ok(None) => continue,
             Ok(Some(why)) => format!("Kubernetes would refuse a new pod: {why}; {}", advise(&why)),
             Err(error) => format!("the dry run of a new pod fails, and is repeated: {}", error.message()),
         };
-        return Some((member.pool.clone(), why));
+        return Some((pool, why));
     }
     None
 }
@@ -157,11 +169,14 @@ fn image_volumes(set: &StatefulSet) -> usize {
 /// The last pod, because a roll-out replaces it first. For a stopped cluster without pods, pod 0.
 fn next_replaced(existing: &StatefulSet, pods: &[Pod]) -> Option<Pod> {
     let set = existing.name_any();
-    let name = Some(names::pod(&set, 0));
-    let first = Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() };
     let is_stopped = existing.spec.replicas == Some(0);
     let last = pods.iter().rfind(|pod| names::ordinal(&set, &pod.name_any()).is_some());
-    last.cloned().or(is_stopped.then_some(first))
+    last.cloned().or_else(|| is_stopped.then(|| first_pod(existing)))
+}
+
+fn first_pod(set: &StatefulSet) -> Pod {
+    let name = Some(names::pod(&set.name_any(), 0));
+    Pod { metadata: ObjectMeta { name, ..ObjectMeta::default() }, ..Pod::default() }
 }
 
 async fn find_pod_refusal(

@@ -50,8 +50,8 @@ pub(super) async fn note_diverged_wal(calls: &Calls, observed: &ObservedCluster)
     for claim in observed.objects.claims.iter().filter(|it| it.metadata.deletion_timestamp.is_none()) {
         let member = claims::pod_of(claim).and_then(|pod| observed.facts.member(pod));
         let is_kept = claims::keeps_diverged_wal(claim, &observed.cluster, member.is_some_and(|it| it.ready));
-        if is_kept != claim.annotations().contains_key(claims::DIVERGED_WAL_NOTE) {
-            let note = json!({claims::DIVERGED_WAL_NOTE: is_kept.then_some("true")});
+        if is_kept != claim.annotations().contains_key(labels::DIVERGED_WAL) {
+            let note = json!({labels::DIVERGED_WAL: is_kept.then_some("true")});
             patch_metadata(calls, claim, &json!({"uid": claim.uid(), "annotations": note})).await?;
         }
     }

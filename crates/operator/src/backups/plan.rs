@@ -69,8 +69,7 @@ pub(super) fn make_plan(
                         plan.outdated.push(object);
                         continue;
                     };
-                    let directory = status.filter(|_| cluster.spec.site.is_some());
-                    let cluster_uid = directory.map(|it| it.cluster_uid.clone());
+                    let cluster_uid = status.map(|it| it.cluster_uid.clone());
                     PostgresBackupStatus { cluster_uid, ..completed(report, backup) }
                 }
             },
@@ -101,14 +100,20 @@ pub(super) fn make_plan(
     plan
 }
 
-/// Whether the backup is from before a takeover, and the user has not deleted its directory.
+/// Whether the backup is from before a restore, or from before a takeover and its directory is not deleted.
 fn is_in_earlier_directory(cluster: &PostgresCluster, object: &PostgresBackup) -> bool {
-    let directory = object.status.as_ref().and_then(|status| status.cluster_uid.as_ref());
-    let site = cluster.site_status().filter(|_| cluster.spec.site.is_some());
-    site.zip(directory).is_some_and(|(site, directory)| site.earlier_directories.contains(directory))
+    let Some(directory) = object.status.as_ref().and_then(|status| status.cluster_uid.as_ref()) else {
+        return false;
+    };
+    if cluster.spec.site.is_some() {
+        return cluster.site_status().is_some_and(|site| site.earlier_directories.contains(directory));
+    }
+    let uid_of = |directory: &str| BackupDirectory::parse(directory).cluster_uid;
+    let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    report.is_some_and(|now| uid_of(&now.cluster_uid) != uid_of(directory))
 }
 
-/// A backup from before an upgrade or a takeover stays in its directory, which the leader no longer reports.
+/// A backup from before a restore, an upgrade or a takeover stays in its directory, which the leader no longer reports.
 fn status_from_earlier_directory(
     object: &PostgresBackup,
     now: Option<&BackupStatus>,
@@ -117,8 +122,13 @@ fn status_from_earlier_directory(
     let directory = before.cluster_uid.as_ref()?;
     let now = BackupDirectory::parse(&now?.cluster_uid);
     let then = BackupDirectory::parse(directory);
-    now.succeeds(&then).then(|| {
-        let message = if now.upgraded_to > then.upgraded_to {
+    (now != then).then(|| {
+        let message = if !now.succeeds(&then) {
+            format!(
+                "it is in the earlier directory {directory}, where nothing expires; delete this object when you \
+                 delete that directory"
+            )
+        } else if now.upgraded_to > then.upgraded_to {
             format!(
                 "it was made before a major upgrade, and stays until you delete its directory; to restore \
                  it, set the old spec.version, and bootstrap.restore.clusterUid to {directory}"
@@ -309,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn a_major_upgrade_does_not_expire_a_requested_backup() {
+    fn only_its_own_directory_expires_a_requested_backup() {
         let status_in = |directory: &str, backups: Value, before: Value| {
             let mut cluster = cluster(&json!({"backups": backups}));
             cluster.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = directory.into();
@@ -319,11 +329,26 @@ mod tests {
             ("u", "u-18", BackupPhase::Completed),
             ("u-18", "u-19", BackupPhase::Completed),
             ("u-18", "u-18", BackupPhase::Expired),
-            ("u", "other-18", BackupPhase::Expired),
+            ("u", "other-18", BackupPhase::Completed),
+            ("u", "restored", BackupPhase::Completed),
         ] {
             let made = status_in(made_in, json!([stored("20261220-010000F", Some("now"))]), Value::Null);
             assert_eq!(status_in(now, json!([]), json!(made)).phase, Some(phase), "{made_in} {now}");
         }
+    }
+
+    #[test]
+    fn a_scheduled_backup_from_before_a_restore_stays_in_view() {
+        let first = cluster(&json!({"backups": [stored("one", None)]}));
+        let mut shown = object("shown", &json!({"existing": "one"}), &Value::Null);
+        shown.status = Some(make_plan(&first, vec![shown.clone()]).statuses.remove(0).1);
+        let mut restored = cluster(&json!({"backups": []}));
+        assert_eq!(names(&make_plan(&restored, vec![shown.clone()]).outdated), ["shown"]);
+        restored.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = "restored".into();
+        let plan = make_plan(&restored, vec![shown]);
+        let status = &plan.statuses[0].1;
+        assert_eq!((plan.outdated.len(), status.phase), (0, Some(BackupPhase::Completed)));
+        assert_eq!(status.cluster_uid.as_deref(), Some("u"));
     }
 
     #[test]

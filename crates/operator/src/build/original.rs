@@ -68,7 +68,7 @@ fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Ti
     let original = source_of(observed).filter(|it| !it.is_standby_site())?;
     let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
     let directory = &original.status.as_ref()?.backup.as_ref()?.cluster_uid;
-    if restore.cluster_uid.as_ref().is_some_and(|wanted| wanted != directory) {
+    if observed.restored_directory(restore).is_some_and(|wanted| wanted != *directory) {
         return None;
     }
     let target = restore.target.clone().unwrap_or_default();

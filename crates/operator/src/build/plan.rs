@@ -16,7 +16,7 @@ use super::requests::reclone::RecloneStep;
 use crate::dereference::{facts::ClusterFacts, pool_facts::PoolFacts, pool_id::PoolId};
 
 pub mod actions;
-mod deletion_guard;
+pub(super) mod deletion_guard;
 mod disruption;
 pub mod missing_pods;
 mod passive;
@@ -121,9 +121,7 @@ pub fn make_plan(facts: &ClusterFacts, targets: &Targets, requested: &RequestedS
         delete_claim: deleting.and_then(Disruption::replacement).map(|it| it.claim.clone()),
         outgoing: steps().filter_map(|step| deletion_guard::guarded_pod(facts, step)).cloned().collect(),
         awaiting_successor: proposed().filter_map(Disruption::awaiting_successor).cloned().collect(),
-        successor_obstacle: facts
-            .all_members()
-            .find_map(|(_, member)| deletion_guard::successor_obstacle(facts, targets, &member.pool)),
+        successor_obstacle: deletion_guard::any_successor_obstacle(facts, targets),
         held: held.or(passive.held),
         progress: progress.unwrap_or_else(|| pool_changes::progress(facts)),
         postponed: passive.postponed,

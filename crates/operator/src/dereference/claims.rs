@@ -1,15 +1,12 @@
 //! Reads the sizes and the state of volume claims.
 
-use api::{PostgresCluster, ProblemCode, Size, names::labels};
+pub use api::volume_deletion::{keeps_diverged_wal, member_of as pod_of};
+use api::{Size, names::labels};
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kubernetes::FieldManager;
 
 use super::{ObservedCluster, facts::is_bound, pool_id::PoolId};
-
-/// An annotation on the claim of a member that has reported diverged WAL. A member without a node reports
-/// nothing.
-pub const DIVERGED_WAL_NOTE: &str = "matriarch.dev/diverged-wal";
 
 impl ObservedCluster {
     /// The size of a new member's volume. It must hold a copy of what the largest existing volume holds.
@@ -24,26 +21,9 @@ impl ObservedCluster {
     }
 }
 
-/// The name of the pod that a member's claim is for.
-pub fn pod_of(claim: &PersistentVolumeClaim) -> Option<&str> {
-    claim.metadata.name.as_deref()?.strip_prefix(&api::names::data_claim(""))
-}
-
 /// Whether the claim is to be replaced, so that it neither grows nor counts for the size of others.
 pub fn is_retired(claim: &PersistentVolumeClaim) -> bool {
     claim.annotations().contains_key(labels::RETIRED)
-}
-
-/// Whether the volume holds diverged WAL. The claim's note counts unless its member is ready and heard.
-pub fn keeps_diverged_wal(claim: &PersistentVolumeClaim, cluster: &PostgresCluster, is_ready: bool) -> bool {
-    let mut reports = cluster.status.iter().flat_map(|status| &status.members);
-    let report = reports.find(|it| Some(it.name.as_str()) == pod_of(claim));
-    let is_reported = report.is_some_and(|it| !it.diverged_wal.is_empty());
-    // While nobody leads, a silent member's entry has no problem, but lacks what only that member can tell.
-    let is_heard = report
-        .is_some_and(|it| it.problem_code != Some(ProblemCode::NotHeard) && it.pending_restart.is_some());
-    let is_noted = claim.annotations().contains_key(DIVERGED_WAL_NOTE);
-    is_bound(claim) && (is_reported || (is_noted && !(is_ready && is_heard)))
 }
 
 /// The size that the claim asks for.

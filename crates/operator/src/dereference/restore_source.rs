@@ -28,6 +28,17 @@ pub(super) async fn read(
         .map(Box::new))
 }
 
+impl super::ObservedCluster {
+    /// The directory that `restore` names, itself or by a PostgresBackup of its `cluster`. The members find the earlier
+    /// directories of a site themselves.
+    pub fn restored_directory(&self, restore: &Restore) -> Option<String> {
+        restore.cluster_uid.clone().or_else(|| {
+            self.objects.restore_source.as_ref().filter(|source| source.spec.site.is_none())?;
+            self.objects.restore_backup.as_ref()?.status.as_ref()?.cluster_uid.clone()
+        })
+    }
+}
+
 pub(super) async fn read_backup(
     calls: &Calls,
     namespace: &str,

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 
 use api::{AgentRevision, Capability, OlderMembers, PostgresCluster, SuperuserLogin, names};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
+use kube::ResourceExt as _;
 
 use super::{
     image_update::{ImageUpdate, allowed_update},
@@ -71,6 +72,7 @@ impl EarlierChoices {
         if let Some(choices) = &mut choices
             && cluster.spec.image.is_some()
             && cluster.spec.image == proved()
+            && !is_image_borrowed(cluster)
         {
             choices.image = None;
         }
@@ -154,7 +156,7 @@ pub fn choose(
     };
     let earlier_image = earlier.as_ref().and_then(|earlier| earlier.image.clone());
     let (image, active_image) = if let Some(given) = stored_image.or(cluster.spec.image.as_ref()) {
-        (earlier_image, given.clone())
+        (is_image_borrowed(cluster).then(|| given.clone()).or(earlier_image), given.clone())
     } else {
         let default = defaults.images.get(&version);
         let kept = earlier_image.filter(|image| {
@@ -212,6 +214,13 @@ pub fn choose(
         triggers: triggers.updated_from(cluster),
     };
     Ok((choices, active_image))
+}
+
+/// During a restore in place, `spec.image` names the image of the former cluster, whose choices are gone. That image
+/// becomes the choice, so that a postponed update still waits when the plugin removes the field.
+fn is_image_borrowed(cluster: &PostgresCluster) -> bool {
+    cluster.annotations().contains_key(names::labels::IN_PLACE_RESTORE)
+        && image_in_pod_template(cluster).is_none()
 }
 
 pub(crate) fn image_in_pod_template(cluster: &PostgresCluster) -> Option<String> {

@@ -49,6 +49,7 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
         ));
     }
     let status = source.status.clone().unwrap_or_default();
+    restore.cluster_uid = observed.restored_directory(restore);
     if restore.cluster_uid.is_none() {
         restore.cluster_uid = Some(newest_directory(source).map_err(refuse)?);
     }

@@ -7,8 +7,9 @@ use crate::common::{
     rolled_out, with_spec,
 };
 use api::{
-    AgentRevision, Pinned, PostgresCluster, PostgresClusterStatus, conditions::reasons,
-    names::labels::RESTARTED_AT,
+    AgentRevision, Pinned, PostgresCluster, PostgresClusterStatus,
+    conditions::reasons,
+    names::labels::{IN_PLACE_RESTORE, RESTARTED_AT},
 };
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -195,6 +196,19 @@ fn the_users_own_image_can_be_reverted() {
     own.spec.image = None;
     let (back, _) = found_at(THURSDAY, &own, &left_by(&proved), &newer_image()).unwrap();
     assert_eq!(back.image, NEW, "members are replaced anyway, and the former image may be years old");
+}
+
+#[test]
+fn a_restore_in_place_starts_no_postponed_update() {
+    let former = made().0.image.unwrap();
+    let mut restored = with_spec(&format!("  update: {{strategy: manual}}\n  image: {former}"));
+    restored.metadata.annotations = Some([(IN_PLACE_RESTORE.to_owned(), "journal".to_owned())].into());
+    let (new, _) = found_at(THURSDAY, &restored, &nothing(), &newer_image()).unwrap();
+    let (proved, _) = found_at(THURSDAY, &restored, &left_by(&new), &newer_image()).unwrap();
+
+    (restored.spec.image, restored.metadata.annotations) = (None, None);
+    let (tidied, postponed) = found_at(THURSDAY, &restored, &left_by(&proved), &newer_image()).unwrap();
+    assert_eq!((tidied.image, postponed.unwrap().image.as_str()), (former, NEW));
 }
 
 #[test]

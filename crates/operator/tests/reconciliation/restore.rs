@@ -134,7 +134,7 @@ fn a_postgres_backup_is_restored_by_its_name() {
             "restorableFrom": NOW, "size": 1, "storedSize": 1});
         let object = phase.map(|phase| {
             parse(json!({"metadata": {"name": "before"}, "spec": {"cluster": {"name": "old"}},
-                "status": {"phase": phase, "repository": "far", "backup": stored}}))
+                "status": {"phase": phase, "repository": "far", "clusterUid": "earlier", "backup": stored}}))
         });
         let objects = ObservedObjects {
             restore_source: Some(Box::new(source.clone())),
@@ -151,6 +151,7 @@ fn a_postgres_backup_is_restored_by_its_name() {
         (restore.backup.as_deref(), restore.repository.as_deref()),
         (Some("20261224-150150F"), Some("old/far"))
     );
+    assert_eq!(restore.cluster_uid.as_deref(), Some("earlier"), "the backup is from before a restore");
     let by_label = resolve("{cluster: old, backup: 20260101-000000F}", None).unwrap();
     assert_eq!(by_label.backup.as_deref(), Some("20260101-000000F"));
     for (restore, phase, words) in [

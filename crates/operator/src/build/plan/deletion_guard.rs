@@ -62,8 +62,20 @@ fn holder_of_deleted_claim(facts: &ClusterFacts, step: &Disruption) -> Option<He
     facts.member(pod)?.claim.as_ref()?.terminating.then(|| HeldMember { pod: pod.clone(), why })
 }
 
+/// Covers the pools that have members, and those that a start of the cluster would give some.
+pub(super) fn any_successor_obstacle(facts: &ClusterFacts, targets: &Targets) -> Option<String> {
+    let due =
+        facts.pools.iter().filter(|pool| pool.instances > 0 || facts.instances == 0).map(|pool| &pool.id);
+    let mut pools = facts.all_members().map(|(_, member)| &member.pool).chain([&PoolId::Default]).chain(due);
+    pools.find_map(|pool| successor_obstacle(facts, targets, pool))
+}
+
 /// Says why a new pod of this pool could not start or admit its clients, if that is known.
-pub(super) fn successor_obstacle(facts: &ClusterFacts, targets: &Targets, pool: &PoolId) -> Option<String> {
+pub(in crate::build) fn successor_obstacle(
+    facts: &ClusterFacts,
+    targets: &Targets,
+    pool: &PoolId,
+) -> Option<String> {
     let missing = targets.0.get(pool)?.requirements.intersection(&facts.missing_requirements).next();
     let missing = missing.map(|what| {
         format!("a new pod could not start, because {what} is missing; create it, or make it optional or remove it in spec.podTemplate")

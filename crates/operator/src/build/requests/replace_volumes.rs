@@ -21,7 +21,7 @@ use super::{
 };
 use crate::dereference::leadership::Leadership;
 use crate::{
-    build::config_map,
+    build::{config_map, plan::targets::Targets},
     dereference::{ObservedCluster, claims, facts::ClusterFacts, pool_id::PoolId},
     validate::cluster::ValidatedCluster,
 };
@@ -30,7 +30,10 @@ mod checks;
 mod seen_values;
 mod selection;
 
-use checks::{Checked, check_ready, check_refusals, check_sizes, check_template, check_usage_known, stop};
+use checks::{
+    Checked, check_deletion, check_ready, check_refusals, check_sizes, check_template, check_usage_known,
+    stop,
+};
 use seen_values::SeenValues;
 use selection::{OldVolume, Selection};
 
@@ -51,7 +54,7 @@ pub struct VolumeReplacement {
 }
 
 impl VolumeReplacement {
-    pub fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster) -> Self {
+    pub fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster, targets: &Targets) -> Self {
         let Some(request) = ReplaceVolumes::text(&observed.cluster) else {
             return Self { retirements: retirements(observed, &[]), ..Self::default() };
         };
@@ -62,7 +65,7 @@ impl VolumeReplacement {
         let next = if seen.is_repeated() {
             stop(Reason::Repeated, REPEATED)
         } else {
-            judge(observed, cluster, stored.as_ref(), &old)
+            judge(observed, cluster, targets, stored.as_ref(), &old)
         };
         let mut result = Self { selection: stored.clone(), seen, ..Self::default() };
         let verdict = match next {
@@ -123,6 +126,7 @@ enum Next<'a> {
 fn judge<'a>(
     observed: &ObservedCluster,
     cluster: &ValidatedCluster,
+    targets: &Targets,
     selection: Option<&Selection>,
     old: &'a [OldVolume<'a>],
 ) -> Checked<Next<'a>> {
@@ -140,6 +144,7 @@ fn judge<'a>(
         due.iter().copied().filter(|it| it.claim.metadata.deletion_timestamp.is_none()).collect();
     for volume in &intact {
         check_refusals(observed, cluster, volume)?;
+        check_deletion(observed, targets, volume)?;
     }
     let renewed = selection.map_or_default(|it| renewed_members(observed, it));
     check_sizes(observed, &intact, !renewed.is_empty())?;

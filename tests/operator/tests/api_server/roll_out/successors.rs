@@ -95,3 +95,29 @@ async fn a_new_service_account_brings_new_pods_and_the_leader_waits_for_its_stan
     })
     .await;
 }
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn the_pods_of_a_running_or_stopped_cluster_are_checked_on_request() {
+    let (world, _operator, _agents) = healthy_cluster("pod-check", spec_with_instances(1)).await;
+    let classes = Api::<PriorityClass>::all(world.calls.client().clone());
+    let name = &world.namespace;
+    let class = serde_json::from_value(json!({"metadata": {"name": name}, "value": 1})).unwrap();
+    classes.create(&PostParams::default(), &class).await.unwrap();
+    single_member_with(&world, json!({"scheduling": {"priorityClassName": name}})).await;
+    let ask = async |request: &str| {
+        let question = json!({"metadata": {"annotations": {names::labels::CHECK_PODS: request}}});
+        world.merge(&world::CLUSTER, "pg", &question).await;
+        wait::until("the operator's answer", async || {
+            let check = world.status("pg").await.pod_check.unwrap_or_default();
+            if check.request == request { Ok(check.obstacle) } else { Err(check) }
+        })
+        .await
+    };
+    assert_eq!(ask("healthy").await, None);
+    classes.delete(name, &DeleteParams::default()).await.unwrap();
+    assert!(ask("running").await.unwrap().contains("no PriorityClass"));
+    world.edit("pg", json!({"instances": 0})).await;
+    world.wait_for_condition("pg", "Ready", "False", &["Stopped"]).await;
+    assert!(ask("stopped").await.unwrap().contains("no PriorityClass"));
+}

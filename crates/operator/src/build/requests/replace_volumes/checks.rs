@@ -1,12 +1,20 @@
 //! Finds what refuses or delays the replacement of volumes. The checks run before every step.
 
-use api::{Capability, MemberStatus, names::labels, requests::RequestReason as Reason};
+use api::{
+    Capability, MemberStatus,
+    names::labels,
+    requests::RequestReason as Reason,
+    volume_deletion::{self, DeletionFacts, VolumeObjection},
+};
 
 use super::selection::OldVolume;
 use crate::{
-    build::requests::{
-        Verdict,
-        reclone::{RecloneStep, lacking_members},
+    build::{
+        plan::{actions::HeldMember, deletion_guard::successor_obstacle, targets::Targets},
+        requests::{
+            Verdict,
+            reclone::{RecloneStep, lacking_members},
+        },
     },
     dereference::{ObservedCluster, claims, facts::ClusterFacts},
     validate::cluster::ValidatedCluster,
@@ -59,16 +67,6 @@ pub(super) fn check_refusals(
             ),
         );
     }
-    if facts.member(pod).is_some_and(|it| it.keeps_diverged_wal)
-        || reports(observed).any(|it| it.name == *pod && !it.diverged_wal.is_empty())
-    {
-        return stop(
-            Reason::DivergedWal,
-            format!(
-                "the volume of {pod} holds diverged WAL, which would be lost; examine and discard it with kubectl matriarch diverged-wal {pod}, and ask again"
-            ),
-        );
-    }
     if volume.shrinks() && !cluster.members_support(Capability::VolumeUsage) {
         return stop(
             Reason::AgentTooOld,
@@ -79,6 +77,30 @@ pub(super) fn check_refusals(
         );
     }
     Ok(())
+}
+
+/// Asks the rule that restores in place obey too.
+pub(super) fn check_deletion(
+    observed: &ObservedCluster,
+    targets: &Targets,
+    volume: &OldVolume<'_>,
+) -> Checked {
+    let (facts, pod) = (&observed.facts, &volume.pod);
+    let obstacle = successor_obstacle(facts, targets, &volume.pool.id);
+    let known = DeletionFacts {
+        is_member_ready: facts.member(pod).is_some_and(|it| it.ready),
+        is_wal_given_up: false,
+        pod_obstacle: obstacle.as_deref(),
+    };
+    match volume_deletion::find_objection(volume.claim, &observed.cluster, known) {
+        None => Ok(()),
+        Some(wal @ VolumeObjection::DivergedWal(_)) => {
+            stop(Reason::DivergedWal, format!("{wal}, and ask again"))
+        }
+        Some(VolumeObjection::NoNewPod(why)) => {
+            stop(Reason::Blocked, HeldMember { pod: pod.clone(), why }.describe())
+        }
+    }
 }
 
 /// Names the fullest volume that does not fit, so that the advised size suits the others too.
