@@ -366,11 +366,15 @@ pub(crate) struct Restore {
     /// With --in-place: Flux or Argo CD manages the cluster, and you have suspended it.
     #[arg(long, conflicts_with = "copy")]
     pub(crate) gitops_suspended: bool,
-    /// With --in-place: restore this directory of the repository, such as that from before an earlier restore.
-    #[arg(long, value_name = "UID", conflicts_with = "copy")]
+    /// With --in-place: go on although the present data cannot be saved, as in a cluster that is down. Commits that
+    /// the backups lack, and diverged WAL, are deleted for good.
+    #[arg(long, conflicts_with_all = ["copy", "no_rehearsal"])]
+    pub(crate) allow_data_loss: bool,
+    /// Restore this directory of the repository. Defaults to the one that the cluster wrote to at the time of --to.
+    #[arg(long, value_name = "UID")]
     pub(crate) from_directory: Option<String>,
     /// With --from-directory: keep the WAL up to this position.
-    #[arg(long, value_name = "LSN", value_parser = parse_lsn, requires = "from_directory", conflicts_with = "copy")]
+    #[arg(long, value_name = "LSN", value_parser = parse_lsn, requires = "from_directory")]
     pub(crate) to_lsn: Option<String>,
     /// With --in-place: end the restore that is under way, and keep the present data if that is still possible.
     #[arg(long, conflicts_with = "copy")]
@@ -471,6 +475,9 @@ mod tests {
             ("--in-place --to 2026-01-01T00:00:00Z --no-rehearsal", true),
             ("--in-place --from-directory a --to-lsn 0/1", true),
             ("--in-place --cancel", true),
+            ("--as copy --from-directory a --to-lsn 0/1", true),
+            ("--in-place --to 2026-01-01T00:00:00Z --allow-data-loss", true),
+            ("--in-place --to 2026-01-01T00:00:00Z --allow-data-loss --no-rehearsal", false),
             ("--to 2026-01-01T00:00:00Z", false),
             ("--in-place", false),
             ("--in-place --as copy --to 2026-01-01T00:00:00Z", false),

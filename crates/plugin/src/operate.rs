@@ -1,6 +1,7 @@
 //! The commands that change something. Each writes its request, and then follows the operation to its end.
 
 pub(crate) mod backup;
+mod directories;
 pub(crate) mod diverged_wal;
 mod follow;
 mod import;

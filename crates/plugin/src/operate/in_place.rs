@@ -6,21 +6,26 @@
 mod checks;
 mod deletion;
 mod journal;
+mod kept;
 mod manifest;
 mod original;
+mod present;
 mod putting_back;
 mod rehearsal;
 mod restoration;
+pub(super) mod source;
 mod stopping;
+mod volumes;
 mod warning;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::PostgresCluster;
+use api::{PostgresCluster, volume_deletion};
 use kube::ResourceExt as _;
 
 use self::journal::{Journal, Kinship, Place, Request, Stage};
+use super::directories;
 use super::follow::{Progress, follow_or_advise};
 use crate::connection::Connection;
 use crate::outcome::Outcome;
@@ -70,9 +75,12 @@ pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -
     }
     let cluster = connection.cluster(&arguments.operation.cluster).await?;
     checks::ensure_replaceable(&cluster.object)?;
-    checks::ensure_running(&cluster.object)?;
+    if !arguments.allow_data_loss {
+        present::ensure_savable(&cluster.object)?;
+    }
     checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended)?;
-    let restore = checks::choose_source(&cluster.object, arguments)?;
+    let backups = directories::list_backups(&cluster.api(), &cluster.name()).await?;
+    let restore = source::choose(&cluster.object, &backups, arguments)?;
     ensure!(
         arguments.yes || terminal::can_ask(),
         "there is no terminal to confirm the restore on; pass --yes to go on"
@@ -83,7 +91,9 @@ pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -
 async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcome> {
     let place = journal.place.clone();
     if matches!(journal.state.stage, Stage::Rehearse | Stage::Confirm) {
-        let is_proved = arguments.no_rehearsal || journal.state.is_rehearsed;
+        journal.state.allows_data_loss |= arguments.allow_data_loss;
+        let is_skipped = arguments.no_rehearsal && !journal.state.allows_data_loss;
+        let is_proved = is_skipped || journal.state.is_rehearsed;
         journal.enter(if is_proved { Stage::Confirm } else { Stage::Rehearse }).await?;
         let outcome = advance_to_end(&place, arguments).await?;
         if outcome != Outcome::Success {
@@ -99,7 +109,13 @@ async fn confirm(mut journal: Journal, arguments: &cli::Restore) -> Result<()> {
         return Ok(());
     }
     let cluster = journal.old_cluster().await?;
-    let warning = warning::compose(&cluster, &journal.target()).await;
+    let mut warning = warning::compose(&cluster, &journal.target()).await;
+    if journal.state.allows_data_loss {
+        let mut claims = original::list_claims(&journal.place, &journal.place.name).await?;
+        claims.retain(|claim| volume_deletion::keeps_diverged_wal(claim, &cluster.object, false));
+        journal.state.given_up_wal = claims.iter().filter_map(kube::ResourceExt::uid).collect();
+        warning = format!("{warning} {}", warning::describe_loss(&claims));
+    }
     let consent = match checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended) {
         Ok(()) if arguments.yes => {
             terminal::note(&warning);
@@ -120,10 +136,8 @@ async fn change_target(journal: &mut Journal, request: Request, arguments: &cli:
         "the restore of {name} to {} is under way; repeat its command with that target, or end it with --in-place --cancel",
         journal.target()
     );
-    let restore = &mut journal.state.restore;
-    restore.target = Some(checks::target(arguments));
-    restore.repository = arguments.repository.clone().or(restore.repository.take());
-    restore.cluster_uid = arguments.from_directory.clone().or(restore.cluster_uid.take());
+    let backups = directories::list_backups(&journal.place.api(), &name).await?;
+    journal.state.restore = source::retarget(&journal.state, &backups, arguments)?;
     journal.state.request = request;
     journal.state.is_target_changed = true;
     if !arguments.yes {
@@ -194,9 +208,9 @@ async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outco
 
 async fn take_step(journal: &mut Journal) -> Result<Progress> {
     match journal.state.stage.clone() {
-        Stage::Rehearse => rehearsal::advance(journal).await,
+        Stage::Rehearse => Box::pin(rehearsal::advance(journal)).await,
         Stage::Confirm => rehearsal::conclude(journal).await,
-        Stage::Prepare => stopping::prepare(journal).await,
+        Stage::Prepare => Box::pin(stopping::prepare(journal)).await,
         Stage::Stop => stopping::stop(journal).await,
         Stage::JudgeStop => Box::pin(stopping::judge(journal)).await,
         Stage::Delete => Box::pin(deletion::advance(journal)).await,

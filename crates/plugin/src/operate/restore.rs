@@ -3,15 +3,14 @@
 use anyhow::{Result, ensure};
 use api::conditions::{reasons, types};
 use api::names::{self, labels};
-use api::{DeletionPolicy, PostgresCluster};
-use jiff::Timestamp;
+use api::{DeletionPolicy, PostgresCluster, Restore, RestoreTarget};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
 use kube::api::{ListParams, PostParams};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::follow::{Progress, follow};
-use super::{backup, in_place, stop, upgrade};
+use super::{backup, directories, in_place, stop, upgrade};
 use crate::connection::{Cluster, Connection};
 use crate::outcome::Outcome;
 use crate::rights::Right;
@@ -53,8 +52,7 @@ async fn create_copy(connection: &Connection, arguments: &cli::Restore, name: &s
     if upgrade::pending_target(&original.object).is_some() && original.object.spec.image.is_some() {
         spec["image"] = json!(upgrade::former_image(&original).await?);
     }
-    let time = arguments.to.as_ref().map(|to| to.time);
-    let manifest = manifest(&original.object, spec, name, time, arguments.repository.as_deref());
+    let manifest = manifest(&original.object, spec, name, choose_source(&original, arguments).await?);
     if arguments.dry_run {
         terminal::print(serde_yaml::to_string(&manifest)?.trim_end())?;
         return Ok(Outcome::Success);
@@ -65,6 +63,24 @@ async fn create_copy(connection: &Connection, arguments: &cli::Restore, name: &s
     let copy = original.beside(created.try_parse()?);
     let what = format!("the restore into {name}");
     follow(&what, arguments.operation.waiting, async || Ok(progress_of_copy(&copy.reread().await?))).await
+}
+
+async fn choose_source(original: &Cluster, arguments: &cli::Restore) -> Result<Restore> {
+    let mut restore = Restore {
+        repository: arguments.repository.clone(),
+        cluster_uid: arguments.from_directory.clone(),
+        target: Some(in_place::source::target(arguments)).filter(|it| *it != RestoreTarget::default()),
+        ..Restore::default()
+    };
+    let time = arguments.to.as_ref().map(|to| to.time).filter(|_| restore.cluster_uid.is_none());
+    if let Some(time) = time.filter(|time| directories::precedes_present(&original.object, *time)) {
+        let backups = directories::list_backups(&original.api(), &original.name()).await?;
+        let named = arguments.repository.as_deref();
+        if let Some(earlier) = directories::find_earlier(&original.object, &backups, named, time) {
+            (restore.repository, restore.cluster_uid) = (Some(earlier.repository), Some(earlier.directory));
+        }
+    }
+    Ok(restore)
 }
 
 /// The copy would take over the volumes of an earlier cluster of its name, and its deletion could destroy them.
@@ -87,13 +103,7 @@ async fn ensure_no_volumes(original: &Cluster, copy: &str) -> Result<()> {
     Ok(())
 }
 
-fn manifest(
-    original: &PostgresCluster,
-    mut spec: Value,
-    name: &str,
-    time: Option<Timestamp>,
-    repository: Option<&str>,
-) -> Value {
+fn manifest(original: &PostgresCluster, mut spec: Value, name: &str, source: Restore) -> Value {
     for (parent, field) in LEFT_OUT.iter().filter_map(|path| path.rsplit_once('/')) {
         if let Some(Value::Object(parent)) = spec.pointer_mut(parent) {
             parent.remove(field);
@@ -111,10 +121,7 @@ fn manifest(
     if let Some(pinned) = original.status.as_ref().and_then(|status| status.pinned.as_ref()) {
         spec["version"] = json!(pinned.version);
     }
-    let mut restore = Map::from_iter([("cluster".to_owned(), json!(original.name_any()))]);
-    restore.extend(repository.map(|name| ("repository".to_owned(), json!(name))));
-    restore.extend(time.map(|time| ("target".to_owned(), json!({"time": format!("{time:.6}")}))));
-    spec["bootstrap"]["restore"] = restore.into();
+    spec["bootstrap"]["restore"] = json!(Restore { cluster: Some(original.name_any()), ..source });
     json!({
         "apiVersion": format!("{}/{}", api::GROUP, api::VERSION),
         "kind": "PostgresCluster",
@@ -179,7 +186,8 @@ mod tests {
             "bootstrap": {"init": {"database": "shop", "sql": []}, "restore": {"optional": true}, "import": {}},
             "podTemplate": {"metadata": {"labels": {"app": "db"}}},
         });
-        let copy = manifest(&original, spec, "copy", "2026-12-24T15:30:00Z".parse().ok(), None);
+        let source = serde_json::from_value(json!({"target": {"time": "2026-12-24T15:30:00Z"}})).unwrap();
+        let copy = manifest(&original, spec, "copy", source);
         let restore = json!({"cluster": "pg", "target": {"time": "2026-12-24T15:30:00.000000Z"}});
         assert_eq!(
             copy["spec"],
@@ -194,7 +202,7 @@ mod tests {
     fn a_copy_without_the_spares_states_a_durability_that_it_can_meet() {
         let spares = json!([{"name": "a", "role": "spare", "instances": 2}]);
         let spec = json!({"instances": 2, "pools": spares, "durability": {"acks": 2}});
-        let copy = manifest(&members::example(spec.clone(), &json!({})), spec, "copy", None, None);
+        let copy = manifest(&members::example(spec.clone(), &json!({})), spec, "copy", Restore::default());
         assert_eq!(copy["spec"]["durability"], json!({"acks": 1, "whenShort": "block"}));
     }
 

@@ -35,6 +35,18 @@ pub(crate) async fn print(connection: &Connection, arguments: &cli::Show) -> Res
             terminal::print(&terminal::table(header, backups.iter().map(row)))?;
         }
     }
+    let restored = cluster.object.status.as_ref().and_then(|it| it.restored.as_ref()?.cluster_uid.as_ref());
+    let is_listed = |directory: &&String| {
+        backups
+            .iter()
+            .any(|it| it.status.as_ref().is_some_and(|it| it.cluster_uid.as_ref() == Some(*directory)))
+    };
+    if let Some(directory) = restored.filter(|it| !is_listed(it) && arguments.output == Format::Text) {
+        terminal::note(&plain(&format!(
+            "{} was restored from the directory {directory}, whose backups are not listed here",
+            cluster.name()
+        )));
+    }
     Ok(Outcome::Success)
 }
 

@@ -3,8 +3,10 @@
 
 mod arguments;
 mod import;
+mod in_place;
 mod kubeconfig;
 mod mock;
+mod object_store;
 mod queries;
 mod restore;
 mod silence;

@@ -15,6 +15,8 @@ use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use serde_json::{Value, json};
 
+use crate::object_store::ObjectStore;
+
 #[derive(Clone)]
 pub(crate) struct Mock {
     pub(crate) cluster: Value,
@@ -36,6 +38,8 @@ pub(crate) struct Mock {
     /// What the reads of the cluster return after a patch, one by one. The last entry stays.
     pub(crate) after_patch: Vec<Value>,
     pub(crate) reads_after_patch: Arc<AtomicUsize>,
+    /// Answers every request, if it is set.
+    pub(crate) store: Option<Arc<Mutex<ObjectStore>>>,
 }
 
 fn id(ordinal: u64) -> ha::MemberId {
@@ -61,7 +65,7 @@ fn page(ordinal: u64) -> Value {
             "postgres": postgres, "peers": {}, "route": {"route": "unknown"}, "swapping": false}})
 }
 
-fn lease() -> Value {
+pub(crate) fn lease() -> Value {
     let mut record = json!(ha::Record::uninitialised(""));
     record["leader"] = json!({"name": "pg-0", "podUid": "", "boot": "1", "incarnation": "0", "node": ""});
     record["epoch"] = json!(1);
@@ -95,6 +99,7 @@ impl Mock {
             upgrades: Vec::new(),
             after_patch: Vec::new(),
             reads_after_patch: Arc::default(),
+            store: None,
         }
     }
 
@@ -128,6 +133,9 @@ impl Mock {
         let head: Vec<String> = lines.take_while(|it| !it.is_empty()).collect();
         if head.is_empty() || !self.required_headers.iter().all(|line| head.iter().any(|it| it == line)) {
             return write!(stream, "HTTP/1.0 403 X\r\n\r\n");
+        }
+        if let Some(store) = &self.store {
+            return store.lock().unwrap().answer(&head, reader, stream);
         }
         if head[0].starts_with("PATCH") {
             let patch = serde_json::Deserializer::from_reader(reader).into_iter().next().unwrap()?;

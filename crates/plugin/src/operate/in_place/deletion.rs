@@ -1,4 +1,4 @@
-//! Deletes the stopped cluster, its volumes and its Lease, and keeps its Services.
+//! Deletes the stopped cluster, its volumes and its Lease.
 //!
 //! A finalizer holds the deleted PostgresCluster meanwhile. Kubernetes therefore collects none of its objects yet,
 //! and nobody can create another cluster on a part of the volumes.
@@ -6,21 +6,18 @@
 use anyhow::{Result, ensure};
 use api::PostgresCluster;
 use api::names::{self, labels};
-use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::coordination::v1::Lease;
-use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Service};
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
+use kube::api::{DeleteParams, PatchParams};
 use serde_json::json;
 
-use super::is_deleted;
 use super::journal::{Journal, Place, Stage, deletion_of};
-use super::original::{epoch_of, list_claims, read_lease};
+use super::original::{list_claims, read_lease, record_of};
+use super::{is_deleted, kept, present, volumes};
 use crate::operate::follow::Progress;
 use crate::rights::{CallError, Right};
 
-/// After a longer interruption, the repository may have lost what the stopping primary saw there.
-const REPORT_HOLDS: SignedDuration = SignedDuration::from_mins(15);
 const DELETE_CLUSTER: Right = Right("delete postgresclusters");
 const DELETE_CLAIM: Right = Right("delete persistentvolumeclaims");
 const DELETE_LEASE: Right = Right("delete leases");
@@ -32,11 +29,10 @@ pub(super) async fn try_rights(place: &Place, cluster: &PostgresCluster) -> Resu
     for claim in list_claims(place, &place.name).await? {
         DELETE_CLAIM.call(place.api::<PersistentVolumeClaim>().delete(&claim.name_any(), &dry_run)).await?;
     }
-    DELETE_LEASE.call(place.api::<Lease>().delete(&names::lease(&place.name), &dry_run)).await?;
-    if let Some(service) = find_owned_service(place, cluster).await? {
-        release_service(place, cluster, &service, &PatchParams::default().dry_run()).await?;
+    if read_lease(place).await?.is_some() {
+        DELETE_LEASE.call(place.api::<Lease>().delete(&names::lease(&place.name), &dry_run)).await?;
     }
-    Ok(())
+    kept::release_all(place, cluster, &PatchParams::default().dry_run()).await.map(drop)
 }
 
 pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
@@ -54,12 +50,13 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
         if cluster.finalizers().iter().any(|it| it == names::FINALIZER) {
             return Ok(Progress::Unseen);
         }
-        if let Some(service) = find_owned_service(&place, cluster).await? {
-            release_service(&place, cluster, &service, &PatchParams::default()).await?;
-            return Ok(Progress::Step(format!("keeping the Service {}", service.name_any())));
+        if kept::release_all(&place, cluster, &PatchParams::default()).await? {
+            return Ok(Progress::Step(format!(
+                "keeping the Services, ServiceAccounts and PostgresBackups of {name}"
+            )));
         }
     }
-    if let Some(progress) = delete_data(journal).await? {
+    if let Some(progress) = Box::pin(delete_data(journal, there.as_ref())).await? {
         return Ok(progress);
     }
     match there {
@@ -81,12 +78,15 @@ pub(super) fn is_held(cluster: &PostgresCluster) -> bool {
     cluster.finalizers().iter().any(|it| it == labels::IN_PLACE_RESTORE)
 }
 
-/// Says why the stopping primary's check of the archive no longer counts.
-fn why_check_is_outdated(journal: &Journal) -> Option<String> {
-    let checked_at = journal.state.present.as_ref().map_or(Timestamp::MIN, |present| present.checked_at);
-    (Timestamp::now().duration_since(checked_at) > REPORT_HOLDS).then(|| {
-        format!("the archive was last checked at {checked_at}, which is too long ago; begin again with the target {}", journal.target())
-    })
+/// Says why these volumes must stay. The answer is good for one deletion.
+fn find_objection(
+    journal: &Journal,
+    cluster: &PostgresCluster,
+    claims: &[PersistentVolumeClaim],
+) -> Option<String> {
+    let intact = claims.iter().filter(|claim| is_intact(claim));
+    volumes::find_objection(cluster, intact, |claim| journal.state.gives_up_wal_of(claim))
+        .or_else(|| present::why_check_is_outdated(journal))
 }
 
 async fn delete_cluster(journal: &mut Journal, cluster: &PostgresCluster) -> Result<Progress> {
@@ -97,7 +97,8 @@ async fn delete_cluster(journal: &mut Journal, cluster: &PostgresCluster) -> Res
             .give_up(format!("somebody has edited or started {} after its stop", place.name))
             .await;
     }
-    if let Some(why) = why_check_is_outdated(journal) {
+    let claims = noted_claims(journal).await?;
+    if let Some(why) = find_objection(journal, cluster, &claims) {
         return journal.give_up(why).await;
     }
     if !is_held(cluster) {
@@ -125,32 +126,6 @@ pub(super) async fn set_finalizer(
     )))
 }
 
-async fn find_owned_service(place: &Place, cluster: &PostgresCluster) -> Result<Option<Service>, CallError> {
-    let of_cluster = ListParams::default().labels(&format!("{}={}", labels::CLUSTER, place.name));
-    let services = Right("list services").call(place.api::<Service>().list(&of_cluster)).await?;
-    let is_owned =
-        |service: &Service| service.owner_references().iter().any(|it| Some(it.uid.clone()) == cluster.uid());
-    Ok(services.items.into_iter().find(is_owned))
-}
-
-/// The next cluster of this name adopts a Service that has its label and no owner.
-async fn release_service(
-    place: &Place,
-    cluster: &PostgresCluster,
-    service: &Service,
-    params: &PatchParams,
-) -> Result<(), CallError> {
-    let others: Vec<_> =
-        service.owner_references().iter().filter(|it| Some(it.uid.clone()) != cluster.uid()).collect();
-    let patch = Patch::Merge(
-        json!({"metadata": {"resourceVersion": service.resource_version(), "ownerReferences": others}}),
-    );
-    Right("patch services")
-        .call(place.api::<Service>().patch(&service.name_any(), params, &patch))
-        .await
-        .map(drop)
-}
-
 /// The volume claims of the old cluster that still exist.
 pub(super) async fn noted_claims(journal: &Journal) -> Result<Vec<PersistentVolumeClaim>> {
     let noted = &journal.original()?.claims;
@@ -165,29 +140,41 @@ pub(super) fn is_intact(claim: &PersistentVolumeClaim) -> bool {
 
 /// Returns `None` once the noted volumes and the Lease are gone. The Lease goes last, because it shows whether a
 /// primary has run since the stop.
-async fn delete_data(journal: &mut Journal) -> Result<Option<Progress>> {
+async fn delete_data(journal: &mut Journal, cluster: Option<&PostgresCluster>) -> Result<Option<Progress>> {
     let place = &journal.place.clone();
     let original = journal.original()?;
     let lease = read_lease(place).await?.filter(|it| it.metadata.uid.as_ref() == Some(&original.lease_uid));
     let claims = noted_claims(journal).await?;
-    if let Some(lease) = &lease {
+    let record = lease.as_ref().and_then(record_of);
+    if lease.is_some() {
         ensure!(
-            epoch_of(lease.clone())? == original.epoch,
+            record.as_ref().map_or(0, |record| record.epoch.0) == original.epoch,
             "{0} has run again since its stop, so its volumes are not deleted; remove its finalizer {1}, apply its \
             manifest, which the ConfigMap {0}-restore has, and end this restore with --in-place --cancel",
             place.name,
             labels::IN_PLACE_RESTORE
         );
     }
-    if claims.iter().filter(|it| is_intact(it)).count() == original.claims.len() {
-        if let Some(why) = why_check_is_outdated(journal) {
+    // The last leader's volume goes last, because the cluster can be put back on that one alone.
+    let of_leader = record.and_then(|record| record.leader).map(|leader| names::data_claim(&leader.name.0));
+    let is_leaders = |claim: &PersistentVolumeClaim| claim.metadata.name == of_leader;
+    let mut intact: Vec<_> = claims.iter().filter(|claim| is_intact(claim)).collect();
+    intact.sort_by_key(|claim| is_leaders(claim));
+    if let Some(claim) = intact.first() {
+        let noted: PostgresCluster = serde_json::from_value(original.object.clone())?;
+        if let Some(why) = find_objection(journal, cluster.unwrap_or(&noted), &claims) {
+            let names: Vec<String> = intact.iter().map(|claim| claim.name_any()).collect();
+            ensure!(
+                intact.len() == original.claims.len() || intact.iter().any(|claim| is_leaders(claim)),
+                "the last primary's volume is gone, and the others may now be the only copies of some data ({why}); \
+                make sure that you do not need them, run `kubectl delete pvc {}`, and repeat the command",
+                names.join(" ")
+            );
             let line = "the restore cannot go on, and is taken back".to_owned();
             return journal.step(Stage::PutBack { why }, line).await.map(Some);
         }
         // This fails if another command has begun to put the cluster back.
         journal.save().await?;
-    }
-    if let Some(claim) = claims.iter().find(|it| is_intact(it)) {
         let name = claim.name_any();
         DELETE_CLAIM
             .call(place.api::<PersistentVolumeClaim>().delete(&name, &deletion_of(&claim.metadata, false)))

@@ -1,10 +1,12 @@
 //! The ConfigMap that holds the progress of a restore in place. It has no owner, because it outlives the cluster.
 
+use std::collections::BTreeSet;
+
 use anyhow::{Context as _, Result, ensure};
 use api::names::labels::{FOR_ARGO_CD, IN_PLACE_RESTORE};
 use api::{PostgresCluster, Restore};
 use jiff::{SignedDuration, Timestamp};
-use k8s_openapi::api::core::v1::ConfigMap;
+use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim};
 use kube::api::{
     ApiResource, DeleteParams, DynamicObject, ListParams, ObjectMeta, PostParams, Preconditions,
 };
@@ -39,7 +41,7 @@ pub(super) struct Request {
     to: Option<String>,
     to_lsn: Option<String>,
     from_directory: Option<String>,
-    repository: Option<String>,
+    pub(super) repository: Option<String>,
 }
 
 /// How a command relates to the restore that is under way.
@@ -64,7 +66,7 @@ pub(super) enum Stage {
     Create,
     Restore,
     Tidy,
-    /// Takes back the deletion of the PostgresCluster, while all volumes still exist.
+    /// Takes back the deletion of the PostgresCluster, while the volume of its last leader still exists.
     PutBack {
         why: String,
     },
@@ -83,11 +85,15 @@ pub(super) struct Present {
     pub(super) lsn: String,
     /// When the last primary saw that.
     pub(super) checked_at: Timestamp,
+    /// The repositories that cannot bring that data back.
+    #[serde(default)]
+    pub(super) lacking: Vec<String>,
 }
 
 /// Another machine's plugin may read this, so a new field needs a serde default.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
+#[expect(clippy::struct_excessive_bools, reason = "independent facts in a stored format")]
 pub(super) struct State {
     format: u32,
     pub(super) stage: Stage,
@@ -102,7 +108,19 @@ pub(super) struct State {
     pub(super) new_uid: Option<String>,
     /// Set from the moment that the cluster may be stopped.
     pub(super) original: Option<Original>,
+    /// Absent after the stop only if the user has given up the present.
     pub(super) present: Option<Present>,
+    #[serde(default)]
+    pub(super) rehearsed_at: Option<Timestamp>,
+    /// Whether the user gives up what the backups lack.
+    #[serde(default)]
+    pub(super) allows_data_loss: bool,
+    /// The UIDs of the claims whose diverged WAL was named to the user, who has given it up.
+    #[serde(default)]
+    pub(super) given_up_wal: BTreeSet<String>,
+    /// Whether the cluster was stopped before this restore, so that taking the restore back must not start it.
+    #[serde(default)]
+    pub(super) was_stopped: bool,
 }
 
 #[derive(Clone)]
@@ -120,6 +138,15 @@ impl Request {
             from_directory: arguments.from_directory.clone(),
             repository: arguments.repository.clone(),
         }
+    }
+}
+
+impl State {
+    /// Until the user is asked, the flag alone counts.
+    pub(super) fn gives_up_wal_of(&self, claim: &PersistentVolumeClaim) -> bool {
+        let is_unasked = matches!(self.stage, Stage::Rehearse | Stage::Confirm);
+        self.allows_data_loss
+            && (is_unasked || claim.uid().is_some_and(|uid| self.given_up_wal.contains(&uid)))
     }
 }
 
@@ -230,6 +257,10 @@ impl Journal {
             new_uid: None,
             original: None,
             present: None,
+            rehearsed_at: None,
+            allows_data_loss: false,
+            given_up_wal: BTreeSet::new(),
+            was_stopped: false,
         };
         let mut journal = Self { place, metadata, state };
         let maps = journal.place.api::<ConfigMap>();
@@ -281,6 +312,11 @@ impl Journal {
 
     pub(super) fn uid(&self) -> String {
         self.metadata.uid.clone().unwrap_or_default()
+    }
+
+    /// Changes with each write of the journal.
+    pub(super) fn revision(&self) -> String {
+        format!("{}-{}", self.uid(), self.metadata.resource_version.as_deref().unwrap_or_default())
     }
 
     pub(super) fn compare(&self, request: &Request, arguments: &cli::Restore) -> Kinship {
@@ -337,7 +373,8 @@ impl Journal {
 
     pub(super) fn way_back(&self) -> String {
         let Some(Present { repository, directory, lsn, .. }) = &self.state.present else {
-            return String::new();
+            return "the data of the stop was not saved, so only what had been archived can be restored"
+                .to_owned();
         };
         let Place { name, namespace, .. } = &self.place;
         format!(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use api::conditions::types;
 use api::names::{self, labels};
 use api::{PostgresCluster, Size};
@@ -15,7 +15,8 @@ use kubernetes::record::RecordRead;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::journal::Place;
+use super::journal::{Journal, Place};
+use super::present::OR_GIVE_UP;
 use crate::members;
 use crate::operate::stop;
 use crate::rights::{CallError, Right};
@@ -34,7 +35,7 @@ pub(super) struct Original {
     /// The UIDs of the volume claims, by name.
     pub(super) claims: BTreeMap<String, String>,
     pub(super) lease_uid: String,
-    /// The epoch of the last primary.
+    /// The epoch of the last primary, or 0 if the record is lost.
     pub(super) epoch: u64,
 }
 
@@ -44,7 +45,8 @@ impl Original {
         Some(cluster.metadata.generation? - self.object["metadata"]["generation"].as_i64()?)
     }
 
-    pub(super) async fn read(place: &Place, cluster: &PostgresCluster) -> Result<Self> {
+    pub(super) async fn read(journal: &Journal, cluster: &PostgresCluster) -> Result<Self> {
+        let place = &journal.place;
         let name = &place.name;
         let mut object = json!(Right("get postgresclusters").call(place.untyped_api().get(name)).await?);
         let is_same = object["metadata"]["uid"] == json!(cluster.uid())
@@ -61,24 +63,30 @@ impl Original {
 
         let claims = list_claims(place, name).await?;
         let of_default_pool = names::data_claim(&names::stateful_set(name));
-        let sizes = claims
-            .iter()
-            .filter(|it| names::ordinal(&of_default_pool, &it.name_any()).is_some())
-            .filter_map(requested_size);
+        let in_pool =
+            || claims.iter().filter(|it| names::ordinal(&of_default_pool, &it.name_any()).is_some());
+        let sizes = in_pool().filter_map(requested_size);
+        let with_volume = i32::try_from(in_pool().count()).ok().filter(|count| *count > 0);
 
-        let lease = read_lease(place).await?.with_context(|| format!("the Lease of {name} is missing"))?;
+        let lease = read_lease(place).await?;
+        let record = lease.as_ref().and_then(record_of);
+        ensure!(
+            record.is_some() || journal.state.allows_data_loss,
+            "the Lease of {name} does not say which primary was the last; see `kubectl matriarch status`, {OR_GIVE_UP}"
+        );
         let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
         Ok(Self {
             object,
             instances: stop::usual_instances(cluster)
+                .or(with_volume)
                 .with_context(|| format!("nothing says how many members {name} had; start it first"))?,
             version: pinned.context("the status names no version")?.version,
             image: image.context("the StatefulSet names no image")?,
             volume_size: sizes.fold(cluster.spec.storage.size, Ord::max),
             has_network_superuser: members::has_status(cluster, types::SUPERUSER_OVER_NETWORK, "True"),
             claims: claims.iter().filter_map(|claim| Some((claim.name_any(), claim.uid()?))).collect(),
-            lease_uid: lease.uid().unwrap_or_default(),
-            epoch: epoch_of(lease)?,
+            lease_uid: lease.and_then(|lease| lease.uid()).unwrap_or_default(),
+            epoch: record.map_or(0, |record| record.epoch.0),
         })
     }
 }
@@ -102,10 +110,7 @@ pub(super) async fn read_lease(place: &Place) -> Result<Option<Lease>, CallError
     Right("get leases").call(place.api::<Lease>().get_opt(&names::lease(&place.name))).await
 }
 
-pub(super) fn epoch_of(lease: Lease) -> Result<u64> {
-    let name = lease.name_any();
-    let RecordRead::Known(snapshot) = RecordRead::of(lease) else {
-        bail!("the Lease {name} does not say which primary was the last; see `kubectl matriarch status`");
-    };
-    Ok(snapshot.record().epoch.0)
+pub(super) fn record_of(lease: &Lease) -> Option<ha::Record> {
+    let RecordRead::Known(snapshot) = RecordRead::of(lease.clone()) else { return None };
+    Some(snapshot.record().clone())
 }

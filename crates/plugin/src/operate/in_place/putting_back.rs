@@ -19,13 +19,22 @@ pub(super) async fn advance(journal: &mut Journal, why: &str) -> Result<Progress
     }
     let Some(cluster) = journal.place.cluster().await? else { return create(journal).await };
     if is_made_for(&cluster, journal) {
-        if !members::has_status(&cluster, types::READY, "True") {
+        // A cluster that was down or stopped does not become ready.
+        let is_back = members::has_status(&cluster, types::READY, "True")
+            || (journal.state.allows_data_loss && members::is_observed(&cluster));
+        if !is_back {
             return Ok(Progress::of_condition(&cluster, types::READY));
         }
         give_spec_back(journal).await?;
     }
+    let intact = deletion::noted_claims(journal).await?.into_iter().filter(deletion::is_intact).count();
+    let kept = if intact == journal.original()?.claims.len() {
+        "No volume was deleted"
+    } else {
+        "The last primary's volume was kept, and the members that lost theirs clone it"
+    };
     journal.delete().await?;
-    Ok(Progress::Failed(format!("{why}. No volume was deleted")))
+    Ok(Progress::Failed(format!("{why}. {kept}")))
 }
 
 async fn create(journal: &mut Journal) -> Result<Progress> {
@@ -35,7 +44,13 @@ async fn create(journal: &mut Journal) -> Result<Progress> {
         let line = format!("somebody has deleted the volumes of {name}, so the restore goes on");
         return journal.step(Stage::Delete, line).await;
     }
-    let manifest = serde_json::from_value(manifest::for_former_volumes(journal.original()?, &journal.uid()))?;
+    let mut manifest = manifest::for_former_volumes(journal.original()?, &journal.uid());
+    if journal.state.was_stopped {
+        manifest["spec"]["instances"] = json!(0);
+        manifest["metadata"]["annotations"][labels::INSTANCES_BEFORE_STOP] =
+            json!(journal.original()?.instances.to_string());
+    }
+    let manifest = serde_json::from_value(manifest)?;
     let clusters = journal.place.untyped_api();
     Right("create postgresclusters").call(clusters.create(&PostParams::default(), &manifest)).await?;
     Ok(Progress::Step(format!("creating {name} again on its former volumes")))

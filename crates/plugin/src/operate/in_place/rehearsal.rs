@@ -6,13 +6,16 @@ use anyhow::{Context as _, Result, bail, ensure};
 use api::conditions::{reasons, types};
 use api::names::{self, labels};
 use api::{PostgresCluster, trial_restore};
+use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
+use k8s_openapi::api::core::v1::ServiceAccount;
 use kube::api::PostParams;
 use kube::{Resource as _, ResourceExt as _};
+use serde_json::json;
 
 use super::journal::{Journal, Stage, deletion_of};
 use super::original::{self, Original};
-use super::{checks, is_deleted, is_made_for};
+use super::{is_deleted, is_made_for, source, volumes};
 use crate::members;
 use crate::operate::follow::Progress;
 use crate::operate::restore;
@@ -51,6 +54,7 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
                 restored.message
             );
             journal.state.is_rehearsed = true;
+            journal.state.rehearsed_at = Some(Timestamp::now());
             journal.step(Stage::Confirm, format!("the rehearsal has passed: {}", restored.message)).await
         }
         progress => Ok(progress),
@@ -60,6 +64,11 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
 async fn create(journal: &Journal, cluster: &PostgresCluster) -> Result<Progress> {
     let place = &journal.place;
     let name = names::restore_drill(&place.name);
+    // A refusal that is certain must not cost the user a rehearsal.
+    if let Some(progress) = volumes::renew_pod_check(journal, cluster).await? {
+        return Ok(progress);
+    }
+    volumes::ensure_deletable(journal, cluster).await?;
     // The temporary cluster would adopt what a former one has left, and then delete it.
     let claims = original::list_claims(place, &name).await?;
     let lease = Right("get leases").call(place.api::<Lease>().get_opt(&names::lease(&name))).await?;
@@ -70,12 +79,18 @@ async fn create(journal: &Journal, cluster: &PostgresCluster) -> Result<Progress
     if !claims.is_empty() {
         return Ok(Progress::Running(format!("waiting until the volume of the former {name} is gone")));
     }
-    let original = Original::read(place, cluster).await?;
+    let original = Original::read(journal, cluster).await?;
     let temporary = trial_restore::temporary_cluster(cluster, journal.state.restore.clone());
     let mut temporary = temporary.context("the spec no longer has the repository")?;
     temporary.spec.version = Some(original.version);
     temporary.spec.image = Some(original.image);
     trial_restore::fit_volume(&mut temporary, original.volume_size);
+    let account = names::member_role(&place.name);
+    if let Some(account) =
+        Right("get serviceaccounts").call(place.api::<ServiceAccount>().get_opt(&account)).await?
+    {
+        lend_account(&mut temporary, cluster, &account);
+    }
     // The owner is no controller, because the operator would take the cluster for a drill's and delete it.
     temporary.owner_references_mut().extend(cluster.owner_ref(&()));
     temporary.annotations_mut().insert(labels::IN_PLACE_RESTORE.to_owned(), journal.uid());
@@ -88,12 +103,41 @@ async fn create(journal: &Journal, cluster: &PostgresCluster) -> Result<Progress
     )))
 }
 
+/// Gives the temporary cluster the cloud identity and the pull Secrets that others have put on the members' account.
+fn lend_account(temporary: &mut PostgresCluster, cluster: &PostgresCluster, account: &ServiceAccount) {
+    // These describe the account itself.
+    let is_local = |key: &str| {
+        labels::is_reserved(key)
+            || key.starts_with("kubectl.kubernetes.io/")
+            || key.starts_with("openshift.io/")
+    };
+    let drill = cluster.spec.backup.as_ref().and_then(|backup| backup.restore_drill.as_ref());
+    if drill.is_none_or(|drill| drill.service_account.is_none()) {
+        for (key, value) in account.annotations().iter().filter(|(key, _)| !is_local(key)) {
+            temporary
+                .spec
+                .service_account
+                .get_or_insert_default()
+                .annotations
+                .insert(key.clone(), value.clone());
+        }
+    }
+    if let Some(secrets) = account.image_pull_secrets.as_ref().filter(|it| !it.is_empty()) {
+        let listed = &mut temporary.spec.pod_template.get_or_insert_default()["spec"]["imagePullSecrets"];
+        // Kubernetes, too, uses those of the account only for a pod that lists none.
+        if listed.as_array().is_none_or(Vec::is_empty) {
+            *listed = json!(secrets);
+        }
+    }
+}
+
 /// Ends with `Done` when only the user's consent is missing.
 pub(super) async fn conclude(journal: &Journal) -> Result<Progress> {
     if let Some(progress) = remove(journal).await? {
         return Ok(progress);
     }
-    checks::ensure_in_window(&journal.old_cluster().await?.object, &journal.state.restore)?;
+    let cluster = journal.old_cluster().await?.object;
+    source::ensure_in_window(&cluster, &journal.state.restore, journal.state.is_rehearsed)?;
     Ok(Progress::Done(format!("the backups of {} cover {}", journal.place.name, journal.target())))
 }
 

@@ -132,10 +132,9 @@ pub(super) async fn tidy(journal: &mut Journal) -> Result<Progress> {
     let restored = members::condition(&cluster, types::RESTORED)
         .context("the cluster does not say what it has restored")?;
     journal.delete().await?;
-    let directory = journal.state.present.as_ref().map_or("", |present| &present.directory);
     let text = format!(
-        "{name} is restored: {}. {AFTERWARDS}. The former backups stay in the directory {directory}, where nothing \
-        expires, until you delete it; {}",
+        "{name} is restored: {}. {AFTERWARDS}. The former backups stay in their directory, where nothing \
+        expires, and `kubectl matriarch backups` lists them; {}",
         restored.message,
         journal.way_back()
     );

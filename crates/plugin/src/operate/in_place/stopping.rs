@@ -2,7 +2,7 @@
 
 use anyhow::{Result, bail, ensure};
 use api::conditions::types;
-use api::names::labels::INSTANCES_BEFORE_STOP;
+use api::names::labels::{CHECK_PODS, INSTANCES_BEFORE_STOP};
 use api::{Phase, PostgresCluster};
 use kube::ResourceExt as _;
 use kube::api::PostParams;
@@ -10,14 +10,26 @@ use serde_json::json;
 
 use super::journal::{Journal, Stage};
 use super::original::Original;
-use super::{checks, deletion, is_deleted, manifest, rehearsal};
+use super::{checks, deletion, is_deleted, manifest, present, rehearsal, source, volumes};
 use crate::operate::follow::Progress;
 use crate::rights::Right;
 
 /// Finds what would fail after the deletion, while the cluster still runs.
 pub(super) async fn prepare(journal: &mut Journal) -> Result<Progress> {
     let cluster = journal.old_cluster().await?.object;
-    checks::ensure_running(&cluster)?;
+    checks::ensure_replaceable(&cluster)?;
+    if let Some(progress) = volumes::renew_pod_check(journal, &cluster).await? {
+        return Ok(progress);
+    }
+    if !journal.state.allows_data_loss {
+        present::ensure_running(&cluster)?;
+    } else if present::ensure_savable(&cluster).is_err()
+        && let Some(why) = present::why_check_is_outdated(journal)
+    {
+        bail!(why);
+    }
+    source::ensure_in_window(&cluster, &journal.state.restore, journal.state.is_rehearsed)?;
+    journal.state.was_stopped = cluster.spec.instances == 0;
     let original = read_and_try(journal, &cluster).await?;
     journal.state.original = Some(original);
     let line = format!("the ConfigMap {0}-restore has the manifest of {0}", journal.place.name);
@@ -26,8 +38,8 @@ pub(super) async fn prepare(journal: &mut Journal) -> Result<Progress> {
 
 async fn read_and_try(journal: &Journal, cluster: &PostgresCluster) -> Result<Original> {
     checks::ensure_replaceable(cluster)?;
-    checks::ensure_in_window(cluster, &journal.state.restore)?;
-    let original = Original::read(&journal.place, cluster).await?;
+    volumes::ensure_deletable(journal, cluster).await?;
+    let original = Original::read(journal, cluster).await?;
     let manifest =
         serde_json::from_value(manifest::for_restore(&original, &journal.state.restore, &journal.uid()))?;
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
@@ -78,21 +90,27 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     let cluster = &journal.old_cluster().await?.object;
     ensure_only_stopped(journal, cluster)?;
     let mut original = read_and_try(journal, cluster).await?;
-    let present = checks::find_present(cluster, &journal.state.restore, original.epoch)?;
+    journal.state.present = match present::find(cluster, &journal.state.restore, original.epoch) {
+        Err(_) if journal.state.allows_data_loss => None,
+        found => Some(found?),
+    };
+    source::settle(cluster, &mut journal.state)?;
     // The stop has made this plugin the manager of `spec.instances`.
     original.object["metadata"]["managedFields"] =
         journal.original()?.object["metadata"]["managedFields"].clone();
-    let repository = present.repository.clone();
     journal.state.original = Some(original);
-    journal.state.present = Some(present);
-    let line = format!("the repository {repository} has all data up to the stop; {}", journal.way_back());
+    let saved = journal.state.present.as_ref().map_or_default(|present| {
+        format!("the repository {} has all data up to the stop; ", present.repository)
+    });
+    let line = saved + &journal.way_back();
     journal.step(Stage::Delete, line).await
 }
 
 /// After another edit, the primary's report could be about other repositories than the spec has.
 fn ensure_only_stopped(journal: &Journal, cluster: &PostgresCluster) -> Result<()> {
+    let own_edits = i64::from(!journal.state.was_stopped);
     ensure!(
-        cluster.spec.instances == 0 && journal.original()?.edits_until(cluster) == Some(1),
+        cluster.spec.instances == 0 && journal.original()?.edits_until(cluster) == Some(own_edits),
         "somebody has edited or started {} during its stop; suspend a GitOps tool, if there is one",
         journal.place.name
     );
@@ -114,8 +132,15 @@ pub(super) async fn undo(journal: &mut Journal, why: Option<String>) -> Result<P
         if is_held {
             return deletion::set_finalizer(&journal.place, &cluster, false).await;
         }
-        if let Some(Original { instances, .. }) =
-            journal.state.original.as_ref().filter(|_| cluster.spec.instances == 0)
+        if cluster.annotations().contains_key(CHECK_PODS) {
+            let withdrawal = json!({"metadata": {"annotations": {CHECK_PODS: null}}});
+            journal.place.handle(cluster.clone()).patch(withdrawal).await?;
+        }
+        if let Some(Original { instances, .. }) = journal
+            .state
+            .original
+            .as_ref()
+            .filter(|_| cluster.spec.instances == 0 && !journal.state.was_stopped)
         {
             let annotations = json!({INSTANCES_BEFORE_STOP: null});
             let start = json!({"metadata": {"annotations": annotations}, "spec": {"instances": instances}});

@@ -2,6 +2,9 @@
 
 use std::time::Duration;
 
+use api::volume_deletion::member_of;
+use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+
 use crate::access::exec::query;
 use crate::access::target::{self, Destination};
 use crate::connection::Cluster;
@@ -19,6 +22,22 @@ pub(super) async fn compose(cluster: &Cluster, target: &str) -> String {
         for the applications in {}. The rows of unlogged tables, replication slots and the data of delayed standbys never return.",
         cluster.name(),
         namespaces.join(", ")
+    )
+}
+
+/// What `--allow-data-loss` gives up. The claims are those with diverged WAL.
+pub(super) fn describe_loss(claims: &[PersistentVolumeClaim]) -> String {
+    let members: Vec<&str> = claims.iter().filter_map(member_of).collect();
+    let wal = if members.is_empty() {
+        String::new()
+    } else {
+        format!(
+            " So is the diverged WAL of {}, which may be the only copy of its commits.",
+            members.join(", ")
+        )
+    };
+    format!(
+        "Every commit that the backups lack is deleted for good, so there may be no way back to the present.{wal}"
     )
 }
 
