@@ -428,6 +428,8 @@ pub(crate) const SCENARIOS: &[Scenario] = &[
         |world| backup::in_place::go_back_and_return(world)).side_by_side(),
     scenario!(long "restore-in-place-refusals", "a wrong target, a lost store, a gap and a cancellation delete nothing; a failing restore turns back", rig: true,
         |world| backup::in_place::keep_data(world)).side_by_side(),
+    scenario!(long "restore-in-place-worst-day", "a cluster goes back while it is down, and further back while it is stopped; one that could not start again is refused", rig: true,
+        |world| backup::in_place::worst_day::go_back_twice(world)).side_by_side(),
     scenario!(long "restore-deleted-backups", "all files of a locked bucket are deleted, and restored from their versions", rig: true,
         |world| backup::locked::restore_deleted_backups(world)).needing("image=minio mc").side_by_side(),
     scenario!(long "restore-one-manifest", "one manifest creates a cluster, and brings back its newest rows after two lost namespaces", rig: true,

@@ -7,7 +7,7 @@ use api::RepositoryStatus;
 use api::conditions::types;
 use serde_json::{Value, json};
 
-use super::removal;
+use super::{removal, volumes};
 use crate::life::Life;
 use crate::life::clients::ledger::show_time;
 use crate::life::clients::micros;
@@ -106,6 +106,7 @@ async fn go_back_in_time(life: &Life<'_>, mut dice: Dice) -> Result<Effect> {
 
 async fn restore_in_place(life: &Life<'_>, repository: &str, target: u64, rehearses: bool) -> Result<Effect> {
     let site = life.expected().active;
+    volumes::discard_diverged_wal(life, site).await?;
     let read = async || life.object_at(site).await;
     let old = life.retry("the cluster is read", read).await?.metadata.uid;
     let time = show_time(target);

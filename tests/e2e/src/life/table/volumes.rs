@@ -98,8 +98,8 @@ async fn replace(life: &Life<'_>) -> Result<Effect> {
     Ok(Effect::Missed(format!("the other operation has left these sizes: {sizes:?}")))
 }
 
-/// Earlier crashes may have left such WAL, for which the replacement would be refused.
-async fn discard_diverged_wal(life: &Life<'_>, site: usize) -> Result<()> {
+/// Earlier crashes may have left such WAL, for which a replacement or a restore in place would be refused.
+pub(super) async fn discard_diverged_wal(life: &Life<'_>, site: usize) -> Result<()> {
     life.until("no member keeps diverged WAL", async || {
         let members = life.object_at(site).await?.status.unwrap_or_default().members;
         let Some(keeper) = members.iter().find(|it| !it.diverged_wal.is_empty()) else { return Ok(Ok(())) };
