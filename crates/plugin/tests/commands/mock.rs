@@ -70,7 +70,8 @@ pub(crate) fn lease() -> Value {
     record["leader"] = json!({"name": "pg-0", "podUid": "", "boot": "1", "incarnation": "0", "node": ""});
     record["epoch"] = json!(1);
     record["electorates"] = json!([ha::Electorate::new(id(0), [id(1), id(2)].into(), 1)]);
-    json!({"metadata": {"annotations": {(labels::RECORD): record.to_string()}}})
+    json!({"metadata": {"annotations": {(labels::RECORD): record.to_string()}},
+        "spec": {"holderIdentity": "pg-0", "leaseTransitions": 1}})
 }
 
 impl Mock {
