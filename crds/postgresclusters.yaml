@@ -5204,8 +5204,8 @@ spec:
                 type: object
               rolesWithoutResource:
                 description: |-
-                  Roles that can log in and whose PostgresRole is gone, because it retained them or a restore has brought them
-                  back. The first 256 by name. Written by the leader's agent, from revision 5 on.
+                  Roles that can log in and whose PostgresRole is gone, because SQL has released them or only the other
+                  site has one. The first 256 by name. Written by the leader's agent, from revision 5 on.
                 items:
                   type: string
                 maxItems: 256

@@ -71,7 +71,7 @@ spec:
               connect:
                 description: |-
                   Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.
-                  When left out, that stays as it is, and a new database is `public`.
+                  When left out, PostgreSQL's privileges stay as they are, and other teams get in only where they are granted something.
                 enum:
                 - granted
                 - public

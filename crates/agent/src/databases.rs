@@ -1,8 +1,10 @@
 //! Tracks the last attempt to apply PostgresRole and PostgresDatabase resources, and schedules the next one.
 
 pub(crate) mod apply;
+mod logins;
 mod specs;
 
+use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
@@ -18,7 +20,7 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval if nothing has changed and nothing was refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
 
-/// The version of the list while no resource refers to the cluster. Roles of earlier resources may still exist.
+/// The version while the operator has published no list. Roles of earlier resources may still exist.
 pub(crate) const NO_LIST: &str = "";
 
 #[derive(Debug, Default)]
@@ -36,6 +38,8 @@ struct LastAttempt {
     /// If the attempt ran out of time: what it worked on, and the results of the objects that it reached.
     unfinished: Option<((u64, String), Vec<Applied>)>,
     roles_without_resource: Arc<Vec<String>>,
+    /// The UIDs of deleted PostgresRoles whose roles the next attempt closes.
+    missing_roles: BTreeSet<String>,
 }
 
 impl ManagedDatabases {
@@ -47,7 +51,9 @@ impl ManagedDatabases {
     pub(crate) fn is_due(&self, run: u64, version: &str, begun: Option<Instant>, now: Instant) -> bool {
         let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let pause = match &last.complete_for {
-            Some((complete_for, what)) if *complete_for == run && what == version => {
+            Some((complete_for, what))
+                if *complete_for == run && what == version && last.missing_roles.is_empty() =>
+            {
                 if last.report.iter().any(|applied| applied.error.is_some()) {
                     REFUSED_INTERVAL
                 } else {
@@ -100,7 +106,21 @@ impl ManagedDatabases {
             refused,
             unfinished: None,
             roles_without_resource: Arc::clone(&last.roles_without_resource),
+            missing_roles: std::mem::take(&mut last.missing_roles),
         };
+    }
+
+    fn missing_roles(&self) -> BTreeSet<String> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).missing_roles.clone()
+    }
+
+    fn set_missing_roles(&self, uids: BTreeSet<String>) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).missing_roles = uids;
+    }
+
+    /// Makes the next attempt due soon.
+    fn mark_incomplete(&self) {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner).complete_for = None;
     }
 
     pub(crate) fn roles_without_resource(&self) -> Arc<Vec<String>> {

@@ -214,7 +214,7 @@ pub struct PostgresDatabaseSpec {
     pub parameters: BTreeMap<String, Scalar>,
 
     /// Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.
-    /// When left out, that stays as it is, and a new database is `public`.
+    /// When left out, PostgreSQL's privileges stay as they are, and other teams get in only where they are granted something.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub connect: Option<Connect>,
 
@@ -305,7 +305,7 @@ fn names_of_set<const N: usize>(
 }
 
 /// Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.
-/// When left out, that stays as it is, and a new database is `public`.
+/// When left out, PostgreSQL's privileges stay as they are, and other teams get in only where they are granted something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub enum Connect {
@@ -329,7 +329,7 @@ pub struct Allowance {
 /// Decides whether a role or database is kept or dropped when its object is deleted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DeletionPolicy {
-    /// Keeps the role and its Secret, or the database and its contents.
+    /// Keeps the role and its Secret, or the database and its contents. The role can no longer log in.
     #[default]
     Retain,
     /// Drops the role or database. The Kubernetes object remains until the drop has succeeded.

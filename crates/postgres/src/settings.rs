@@ -25,12 +25,13 @@ use std::path::{Path, PathBuf};
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
 
+pub(crate) use hba::DatabaseAccess;
 pub(crate) use initdb_choices::{CHOICES as INITDB_CHOICES, replace as replace_initdb_choices};
 pub(crate) use initdb_choices::{copy as copy_initdb_choices, keep as keep_initdb_choices};
 
 pub use hba::{
     GateState, Hba, HbaLine, HbaLineError, MEMBER_GROUP, MEMBER_MAP, MONITOR_ROLE, OS_USER, Reference,
-    SUPERUSER,
+    SUPERUSER, TEAM_GROUP, TeamAccess,
 };
 pub use protocol::{ArchiveMode, Protocol, ServerTls, SlotFailover, TimeoutsFor, WalLevel, floors};
 pub use refused::{ParameterRefusal, refused};

@@ -10,6 +10,7 @@ mod last_wal;
 mod leftovers;
 mod lifecycle;
 mod load;
+mod logins;
 mod parallel;
 mod past;
 mod released;
@@ -28,13 +29,14 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 42] = [
+const TESTS: [(&str, Test); 43] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
     ("load-delta-repair", |it| Box::pin(load::backup_is_restored_over_the_copy(it))),
     ("load-restore-resumes", |it| Box::pin(load::restore_keeps_its_copy(it))),
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
+    ("restored-logins", |it| Box::pin(logins::original_passwords_are_refused(it))),
     ("without-kubernetes", |it| Box::pin(without_kubernetes::page_brings_the_data_back(it))),
     ("archive-after-failover", |it| Box::pin(failover::unmarked_segment_is_archived(it))),
     ("window-after-failover", |it| Box::pin(failover::window_keeps_its_end(it))),

@@ -5,6 +5,7 @@
 //! if a leader does not report the objects, or if the next leader creates a role again.
 
 pub(crate) mod drops;
+pub(crate) mod logins;
 pub(crate) mod logs;
 
 use api::databases::{
@@ -111,7 +112,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// An edit that the operator refuses takes `CREATEDB` away. Then the resource is gone, as after a restore.
+/// An edit that the operator refuses takes `CREATEDB` away. Then the list is gone, which closes no role.
 async fn refuse_and_remove_role(cluster: &TestCluster, mut wanted: WantedObjects) -> anyhow::Result<()> {
     const ATTRIBUTES: &str =
         "SELECT concat_ws(' ', rolcreatedb, rolconnlimit) FROM pg_roles WHERE rolname = 'shop'";

@@ -23,6 +23,7 @@ use super::repair::futile_clones::CloneHistory;
 use super::replication::first_checkpoint::FirstCheckpoint;
 use super::replication::logical_slots::{self, SlotMemory};
 use super::shadow::{Shadow, is_shadow};
+use crate::acts::upkeep::access::KnownAccess;
 use crate::backups::BackupContext;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::{ClusterConfigWatch, PasswordSecrets};
@@ -52,6 +53,7 @@ pub(crate) struct Context {
     pub(crate) calls: Calls,
     pub(crate) backups: Arc<BackupContext>,
     pub(crate) databases: ManagedDatabases,
+    pub(crate) access: KnownAccess,
     pub(crate) route_drain: RouteDrain,
     pub(crate) findings: SharedFindings,
     pub(crate) act_progress: ActProgress,
@@ -292,6 +294,7 @@ impl Context {
         api::names::REPLICATION_COMMON_NAME.clone_into(&mut hba.member_common_name);
         hba.members = self.replicating_members();
         hba.superuser_over_network = usable.superuser_login == SuperuserLogin::Network;
+        hba.teams = Some(self.access.teams());
         hba.user_lines =
             hba_secret::lines_with_options(usable, &self.cluster_config.hba_options_directory())?;
         let checks = wanted.restore.as_ref().is_some_and(|restore| !restore.checks.is_empty());

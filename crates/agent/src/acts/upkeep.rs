@@ -4,6 +4,7 @@
 //! One task runs at a time, and the most important task runs first. A more urgent action of the protocol
 //! preempts a task. No task changes whether the server is a primary or a standby.
 
+pub(crate) mod access;
 mod configure;
 pub(crate) mod inspect;
 mod passive_replay;
@@ -51,7 +52,27 @@ pub(crate) fn next_upkeep(
         let begun = times.last_start(Upkeep::Databases);
         serves && context.databases.is_due(run, &databases_version(context), begun, now)
     };
-    first.or(due.then_some(Upkeep::Inspect)).or_else(|| databases().then_some(Upkeep::Databases))
+    let access = || {
+        let is_open = match &view.postgres {
+            Postgres::Primary(primary) => primary.gate == Gate::Open,
+            Postgres::Standby(standby) => {
+                standby.answers && !view.is_named_successor() && context.server.facts.get().gate == Gate::Open
+            }
+            _ => false,
+        };
+        // A standby site gets the roles of the other site's resources.
+        let may_change = || {
+            !context.access.has_no_teams(run)
+                || is_fed(view)
+                || context.cluster_config.get().databases.is_some()
+        };
+        is_open && times.may_start(Upkeep::Access, run, now) && may_change()
+    };
+    // A survey that takes longer than its pause must not keep resources from being applied.
+    first.or(due.then_some(Upkeep::Inspect)).or_else(|| {
+        let waiting = [(Upkeep::Access, access()), (Upkeep::Databases, databases())].into_iter();
+        waiting.filter(|(_, is_due)| *is_due).map(|(task, _)| task).min_by_key(|task| times.last_start(*task))
+    })
 }
 
 fn databases_version(context: &Context) -> String {
@@ -201,19 +222,31 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
         Upkeep::Slots => replication_slots::maintain(context).await,
         Upkeep::Readers => gate::open_to_readers(context).await,
         Upkeep::Succession => gate::close_for_switchover(context).await,
+        Upkeep::Access => access::update_access(context).await,
         Upkeep::Inspect => inspect_server(context).await,
         Upkeep::Databases => {
             let version = databases_version(context);
+            let settings = context.settings()?;
             let databases = DatabasesContext {
                 databases: &context.databases,
-                extension_images_pending: context.settings()?.extension_images_pending,
-                is_paused: context.settings()?.paused,
+                extension_images_pending: settings.extension_images_pending,
+                is_paused: settings.paused,
                 layout: &context.server.layout,
                 calls: &context.calls,
                 namespace: &context.config.namespace,
                 cluster: &context.config.cluster,
+                cluster_identity: &settings.cluster.identity,
             };
-            apply_databases(databases, context.server.facts.get().run, version).await
+            // The task `Access` tries again, and reports the failure.
+            let update_access = || async {
+                if let Err(error) = access::update_access(context).await {
+                    tracing::warn!(
+                        error = format!("{error:#}"),
+                        "teams may not get into their databases yet"
+                    );
+                }
+            };
+            Box::pin(apply_databases(databases, context.server.facts.get().run, version, update_access)).await
         }
     }
 }

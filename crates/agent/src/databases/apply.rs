@@ -17,14 +17,15 @@ use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::catalog::databases::{
     AppliedDatabase, Claim, DatabaseContents, DatabasesError, Difference, apply_database, drop_database,
-    drop_role, ensure_role, list_roles_without_resource, read_database_differences, read_role_differences,
-    record_generations, record_namespaces, wait_until_unused, withdraw_from_database, withdraw_from_role,
+    drop_role, ensure_role, read_database_differences, read_role_differences, record_generations,
+    record_namespaces, wait_until_unused, withdraw_from_database, withdraw_from_role,
 };
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
 use postgres::settings::SUPERUSER;
 use postgres::{Layout, Session};
 
 use crate::clock;
+use crate::databases::logins::{restrict_teams, review_roles_without_resource};
 use crate::databases::specs::{claim, contents_of, database_of, role_of};
 use crate::databases::{ManagedDatabases, NO_LIST, WantedObject};
 
@@ -41,15 +42,18 @@ pub(crate) struct DatabasesContext<'a> {
     pub(crate) calls: &'a Calls,
     pub(crate) namespace: &'a str,
     pub(crate) cluster: &'a str,
+    pub(crate) cluster_identity: &'a str,
     pub(crate) extension_images_pending: bool,
     pub(crate) is_paused: bool,
 }
 
 /// `run` identifies the run of PostgreSQL, and `version` is the digest of the list, or [`NO_LIST`].
-pub(crate) async fn apply_databases(
+/// `update_access` makes `pg_hba.conf` follow the catalogs, so that what is reported as applied admits its clients.
+pub(crate) async fn apply_databases<Updating: Future<Output = ()>>(
     context: DatabasesContext<'_>,
     run: u64,
     version: String,
+    update_access: impl Fn() -> Updating,
 ) -> anyhow::Result<()> {
     let mut wanted = WantedObjects::default();
     if version != NO_LIST {
@@ -61,13 +65,15 @@ pub(crate) async fn apply_databases(
         let open = session.get().await?;
         let recorded = async {
             record_namespaces(open, &namespaces.of_resources).await?;
-            record_generations(open, &wanted.generations).await
+            record_generations(open, &wanted.generations).await?;
+            restrict_teams(open, &wanted, namespaces).await
         };
         match recorded.await {
             // Each resource reports a damaged registry.
             Ok(()) | Err(DatabasesError::DamagedRegistry) => {}
             Err(error) => return Err(error.into()),
         }
+        Box::pin(update_access()).await;
     }
     let mut withheld = BTreeSet::new();
     if context.extension_images_pending {
@@ -92,7 +98,7 @@ pub(crate) async fn apply_databases(
             }
             continue;
         }
-        let claim = claim(&wanted, &object);
+        let claim = claim(&wanted, &object, context.cluster_identity);
         let is_refused = matches!(object, WantedObject::RefusedRole(_) | WantedObject::RefusedDatabase(_));
         let scope = if is_refused { Scope::OnlyWithdrawals } else { Scope::Everything };
         tried.push(match object {
@@ -110,29 +116,28 @@ pub(crate) async fn apply_databases(
             }
         });
     }
+    if namespaces.is_some() {
+        Box::pin(update_access()).await;
+    }
+    let reviewed = async {
+        let open = session.get().await?;
+        anyhow::Ok(
+            review_roles_without_resource(open, context.databases, &wanted, context.cluster_identity).await?,
+        )
+    };
+    let reviewed = Box::pin(reviewed).await;
     context.databases.set_outcome(attempt.clone(), tried.clone(), &left);
     if is_late {
         context.databases.keep_unfinished(attempt, tried);
     }
-    match find_roles_without_resource(&mut session, &wanted).await {
-        Ok(Some(roles)) => context.databases.set_roles_without_resource(roles),
-        Ok(None) => {}
-        Err(error) => tracing::warn!(%error, "cannot list the roles that have no PostgresRole"),
+    // Each resource reports a damaged registry.
+    if let Err(error) = reviewed
+        && !matches!(error.downcast_ref(), Some(DatabasesError::DamagedRegistry))
+    {
+        context.databases.mark_incomplete();
+        return Err(error.context("cannot close the roles whose PostgresRole is deleted"));
     }
     Ok(())
-}
-
-/// Returns `None` while the operator cannot read all resources.
-async fn find_roles_without_resource(
-    session: &mut ReusedSession<'_>,
-    wanted: &WantedObjects,
-) -> anyhow::Result<Option<Vec<String>>> {
-    if wanted.namespaces.as_ref().is_some_and(|namespaces| namespaces.incomplete) {
-        return Ok(None);
-    }
-    let named = wanted.namespaces.iter().flat_map(|namespaces| namespaces.of_resources.keys());
-    let resources = named.chain(wanted.roles.iter().map(|role| &role.mark.uid)).map(String::as_str).collect();
-    Ok(Some(list_roles_without_resource(session.get().await?, &resources).await?))
 }
 
 /// Returns `None` if the cluster is paused, or if the operator has withdrawn the drop since the attempt began.

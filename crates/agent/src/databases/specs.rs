@@ -24,12 +24,13 @@ fn has_rival(wanted: &WantedObjects, object: &WantedObject<'_>) -> bool {
     requests > 1
 }
 
-pub(super) fn claim(wanted: &WantedObjects, object: &WantedObject<'_>) -> Claim {
+pub(super) fn claim(wanted: &WantedObjects, object: &WantedObject<'_>, cluster_identity: &str) -> Claim {
     let mark = object.mark();
     let tenant = wanted.namespaces.as_ref().and_then(|namespaces| {
         Some(Tenant {
             namespace: namespaces.of_resources.get(&mark.uid)?.clone(),
             cluster_namespace: namespaces.cluster.clone(),
+            cluster_identity: cluster_identity.to_owned(),
             allowed_namespaces: namespaces.allowed.clone(),
             assigned: mark.assigned,
             contested: has_rival(wanted, object) || namespaces.incomplete,

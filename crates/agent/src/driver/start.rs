@@ -34,6 +34,7 @@ use crate::acts::replication::logical_slots;
 use crate::acts::shadow;
 use crate::acts::site;
 use crate::acts::upkeep::UpkeepTimes;
+use crate::acts::upkeep::access::KnownAccess;
 use crate::backups::archive_state::Archiving;
 use crate::backups::wal::wal_switch;
 use crate::backups::{self, BackupContext};
@@ -180,6 +181,7 @@ async fn open_context(
         calls,
         backups,
         databases: ManagedDatabases::default(),
+        access: KnownAccess::default(),
         route_drain: RouteDrain::default(),
         findings: SharedFindings::default(),
         act_progress: ActProgress::default(),

@@ -81,8 +81,8 @@ pub struct PostgresClusterStatus {
     #[x_kube(merge_strategy = ListMerge::Map(vec!["uid".into()]))]
     pub databases: Vec<Applied>,
 
-    /// Roles that can log in and whose PostgresRole is gone, because it retained them or a restore has brought them
-    /// back. The first 256 by name. Written by the leader's agent, from revision 5 on.
+    /// Roles that can log in and whose PostgresRole is gone, because SQL has released them or only the other
+    /// site has one. The first 256 by name. Written by the leader's agent, from revision 5 on.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     pub roles_without_resource: Vec<String>,

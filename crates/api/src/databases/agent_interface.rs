@@ -78,9 +78,11 @@ pub struct Namespaces {
     pub cluster: String,
     /// The cluster's `spec.databaseNamespaces`.
     pub allowed: BTreeSet<String>,
-    /// The namespace of each resource by its UID, including resources that the operator refuses.
+    /// The namespace of each resource by its UID, including resources that the operator refuses. The leader closes
+    /// the role of a PostgresRole that is not among them, unless the list is `incomplete`.
     pub of_resources: BTreeMap<String, String>,
-    /// Whether the resources of an allowed namespace are missing, because the operator cannot read them.
+    /// Whether the resources of an allowed namespace are missing, because the operator cannot read them or
+    /// there are too many.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
     /// The untrusted extensions that each namespace may have.

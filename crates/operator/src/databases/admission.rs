@@ -100,13 +100,14 @@ pub(super) fn namespaces(
 ) -> Namespaces {
     let mut named = in_fair_order(cluster, resources.iter());
     named.sort_by_key(|resource| refusals.contains_key(resource.uid()));
+    let incomplete = named.iter().skip(MOST_NAMED).any(|resource| is_allowed(cluster, resource));
     let named = named.into_iter().take(MOST_NAMED);
     let allowances = cluster.spec.database_allowances.iter();
     Namespaces {
         cluster: cluster.namespace().unwrap_or_default(),
         allowed: cluster.spec.database_namespaces.iter().cloned().collect(),
         of_resources: named.map(|it| (it.uid().to_owned(), it.namespace().to_owned())).collect(),
-        incomplete: false,
+        incomplete,
         allowances: allowances
             .map(|it| (it.namespace.clone(), it.extensions.iter().cloned().collect()))
             .collect(),

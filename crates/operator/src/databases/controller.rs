@@ -38,7 +38,7 @@ impl Reconciler for DatabasesContext {
         let databases =
             note_references(Arc::clone(self), |database: &PostgresDatabase| database.spec.cluster.clone());
         // If a cluster's last role or database was deleted while no operator ran, the Secret that listed it,
-        // `<cluster>-databases`, is left over. Only the watch on Secrets then triggers that Secret's deletion.
+        // `<cluster>-databases`, is outdated. Only the watch on Secrets then triggers the empty list.
         let secrets_context = Arc::clone(self);
         let secrets = move |secret: PartialObjectMeta<Secret>| {
             let of = secret.labels();

@@ -2,6 +2,8 @@
 //!
 //! The operator writes the Secret first. Then it writes the list's digest into the ConfigMap with the
 //! members' settings. The leader reads the Secret when that digest changes.
+//!
+//! The list stays when the last resource is deleted, because only an empty list tells the leader to close its role.
 
 use std::collections::BTreeSet;
 
@@ -12,7 +14,7 @@ use api::{
 };
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
-use kubernetes::{CallError, Calls, FieldManager, delete::Deletion};
+use kubernetes::{CallError, Calls, FieldManager};
 use serde::Serialize;
 use serde_json::json;
 
@@ -91,17 +93,4 @@ pub(super) async fn withdraw_drops_except(
     });
     merge_patch(calls, "withdraw drops", &secret, &patch).await?;
     settings_entry::write(calls, cluster, names::DATABASES_KEY, Some(&digest)).await.map(drop)
-}
-
-/// Called when no PostgresRole or PostgresDatabase refers to the cluster any more.
-pub(super) async fn delete_list(
-    calls: &Calls,
-    cluster: &PostgresCluster,
-    there: Option<&Secret>,
-) -> Result<(), CallError> {
-    settings_entry::write(calls, cluster, names::DATABASES_KEY, None).await?;
-    if let Some(there) = there {
-        calls.delete(there, Deletion::SAME).await?;
-    }
-    Ok(())
 }

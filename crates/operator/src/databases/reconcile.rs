@@ -108,8 +108,13 @@ impl Round<'_> {
         from: &BTreeSet<String>,
     ) -> Result<Option<Action>, CallError> {
         let (calls, namespace, name) = (&self.context.calls, self.namespace, self.cluster);
-        // Also read every namespace that the cluster allows, so that the published list is complete.
-        let from: BTreeSet<String> = from.iter().chain(&cluster.spec.database_namespaces).cloned().collect();
+        // The leader closes the roles that the list lacks. So also read every namespace that the cluster allows, and
+        // every one that had resources, which the watches of a new operator may not have reported yet.
+        let last = calls.get::<Secret>(namespace, &names::databases_secret(name)).await?;
+        let mut known =
+            databases_secret::published_list(last.as_ref()).namespaces.unwrap_or_default().of_resources;
+        let from = from.iter().chain(&cluster.spec.database_namespaces).chain(known.values());
+        let from: BTreeSet<String> = from.cloned().collect();
         let (mut roles, mut databases, mut unreadable) = Box::pin(self.read_resources(&from)).await?;
         let found = resources(&roles, &databases);
         let is_cluster_deleted = cluster.metadata.deletion_timestamp.is_some();
@@ -136,6 +141,7 @@ impl Round<'_> {
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
             return Ok(Some(Action::await_change()));
         }
+        known.retain(|_, place| unreadable.contains(place));
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));
         if !unreadable.is_empty() && !self.report_unreadable(cluster, &all, &unreadable).await {
             return Ok(Some(Action::requeue(MISSING_RIGHTS_INTERVAL)));
@@ -151,10 +157,6 @@ impl Round<'_> {
             );
             self.refuse_all(&all, reasons::NAME_TAKEN, why).await;
             return Ok(Some(Action::requeue(IDLE_INTERVAL)));
-        }
-        if all.is_empty() && unreadable.is_empty() {
-            databases_secret::delete_list(calls, cluster, existing.as_ref()).await?;
-            return Ok(None);
         }
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
         // The format of the list depends on the members' agents, which the status names.
@@ -172,7 +174,8 @@ impl Round<'_> {
             requests::gather_requests((calls, &mut self.failures), cluster, kinds, &address, &before);
         let (mut wanted, mut requests) = Box::pin(gather).await;
         if let Some(namespaces) = &mut wanted.namespaces {
-            namespaces.incomplete = !unreadable.is_empty();
+            namespaces.incomplete |= !unreadable.is_empty();
+            namespaces.of_resources.append(&mut known);
         }
         let published = databases_secret::publish_list(calls, cluster, existing.as_ref(), &wanted).await;
         let published = published.unwrap_or_else(|error| {
@@ -182,6 +185,9 @@ impl Round<'_> {
             }
             false
         });
+        if published && all.is_empty() && unreadable.is_empty() {
+            return Ok(None);
+        }
         // Refused resources come last, because there can be any number of them.
         requests.sort_by_key(|request| (!is_allowed(cluster, &request.resource), request.digest.is_err()));
         for request in requests {

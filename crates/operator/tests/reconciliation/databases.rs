@@ -371,16 +371,38 @@ async fn another_value_of_the_annotation_makes_another_password_once() {
 }
 
 #[tokio::test]
-async fn nothing_is_left_for_a_cluster_that_no_resource_names() {
+async fn an_empty_list_follows_the_deletion_of_the_last_resource() {
     let server = shop();
     server.settle().await;
     for key in ["postgresroles/orders", "postgresdatabases/orders"] {
         server.0.lock().unwrap().0.remove(key);
     }
     assert!(server.reconcile().await.is_none());
-    assert_eq!(server.get("secrets/pg-databases"), None);
-    assert_eq!(server.get("configmaps/pg-settings").unwrap()["data"]["databases.json"], Value::Null);
+    let namespaces = server.wanted().namespaces.unwrap();
+    assert!(server.wanted().roles.is_empty() && namespaces.of_resources.is_empty() && !namespaces.incomplete);
+    assert!(server.get("configmaps/pg-settings").unwrap()["data"]["databases.json"].is_string());
     assert!(server.get("secrets/orders-login").is_some(), "the role is in PostgreSQL still");
+}
+
+#[tokio::test]
+async fn the_list_names_a_removed_teams_role_until_its_deletion_is_seen() {
+    let server = shop();
+    let (key, uid) = ("postgresroles/former", "uid of postgresroles/former");
+    let spec = json!({"cluster": {"name": "pg", "namespace": "shop"}});
+    server.put(key, json!({"metadata": {"namespace": "team"}, "spec": spec}));
+    server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["team"]));
+    server.reconcile().await;
+    let is_named = || server.wanted().namespaces.unwrap().of_resources.contains_key(uid);
+    server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!([]));
+    server.reconcile().await;
+    assert!(is_named(), "no watch has reported the namespace");
+    server.0.lock().unwrap().0.remove(key);
+    server.refuse("GET", "/namespaces/team/", 403);
+    server.reconcile().await;
+    assert!(is_named(), "the namespace cannot be read");
+    server.1.lock().unwrap().clear();
+    server.reconcile().await;
+    assert!(!is_named());
 }
 
 #[tokio::test]

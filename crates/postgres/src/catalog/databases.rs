@@ -36,6 +36,8 @@ use registry::{Registry, RegistryEntry};
 pub use self::parameters::Parameters;
 pub use apply_database::{AppliedDatabase, apply_database, withdraw_from_database};
 pub use connect::Connect;
+pub use connect::survey::AccessSurvey;
+pub use connect::teams::ensure_teams;
 pub use contents::{DatabaseContents, Extension, ensure_contents};
 pub use database_options::{CollationProvider, DatabaseOptions, Locale, ensure_database_options};
 pub use differences::{
@@ -45,6 +47,7 @@ pub use error::DatabasesError;
 pub use grants::{ALL_ROLES, Access, Grant};
 pub use owner::OwnerObstacle;
 pub use role::attributes::Attribute;
+pub use role::closing::{ListedRoles, close_deleted_roles, close_restored_roles};
 pub use role::withdrawal::withdraw_from_role;
 pub use role::{PasswordSpec, RoleOptions, RolePassword, RoleSpec, ensure_role, read_role_passwords};
 pub use search_path::list_in_extensions;

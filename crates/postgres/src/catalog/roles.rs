@@ -19,7 +19,7 @@ use crate::catalog::passwords::{self, Account, MARKER_ROLES, StoredPassword};
 use crate::replication::slots::Dropped;
 use crate::server::quoting::{IdentifierError, quote_identifier};
 use crate::server::session::{Session, SqlError, column};
-use crate::settings::{MEMBER_GROUP, MONITOR_ROLE, SUPERUSER};
+use crate::settings::{MEMBER_GROUP, MONITOR_ROLE, SUPERUSER, TEAM_GROUP};
 
 #[derive(Debug, thiserror::Error)]
 pub enum RolesError {
@@ -228,6 +228,7 @@ fn is_reserved_role(name: &str) -> bool {
         || name == MONITOR_ROLE
         || MARKER_ROLES.contains(&name)
         || name == REGISTRY_ROLE
+        || name == TEAM_GROUP
         || name == crate::replication::logical_slots::lost::SLOTS_ROLE
         || name.starts_with("pg_")
         || crate::replication::standbys::member_of(name).is_some()

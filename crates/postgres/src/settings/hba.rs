@@ -4,8 +4,11 @@
 //! - While the gate is closed, only the agent and replicating members are admitted (§4 step 6, I13).
 //! - Replication over the network needs a certificate of this cluster (I10).
 //! - The superuser needs its password or a certificate to log in over the network.
+//! - A team's role enters only the databases that [`TeamAccess`] opens to it.
 //!
 //! Refused clients get SQLSTATE 28000 (P25). `tests/servers/gate.rs` tests the gate on real servers.
+
+mod teams;
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -15,6 +18,8 @@ use ha::Incarnation;
 use parameters::hba::{self, Refused};
 
 pub use parameters::hba::Reference;
+pub(crate) use teams::DatabaseAccess;
+pub use teams::{TEAM_GROUP, TeamAccess};
 
 /// PostgreSQL's superuser. The agent logs in with this role over the Unix socket.
 pub const SUPERUSER: &str = "postgres";
@@ -96,6 +101,8 @@ pub struct Hba {
     pub superuser_over_network: bool,
     /// The user's lines, which are rendered after the agent's lines.
     pub user_lines: Vec<HbaLine>,
+    /// `None` restricts no team, which suits only a server without clients.
+    pub teams: Option<TeamAccess>,
     /// `(database, role)`: the role may log in to that database over the Unix socket while the gate is
     /// closed. The agent uses this login to run the user's SQL checks after a restore ([`crate::verification::checks`]).
     pub checked: Option<(String, String)>,
@@ -110,6 +117,7 @@ impl Hba {
             members: BTreeSet::new(),
             superuser_over_network: true,
             user_lines: Vec::new(),
+            teams: None,
             checked: None,
         }
     }
@@ -149,11 +157,19 @@ impl Hba {
                 if !self.superuser_over_network {
                     add(&format!("host all {SUPERUSER} all reject"));
                 }
+                if !self.user_lines.is_empty() {
+                    for line in self.teams.iter().flat_map(TeamAccess::lines_before_users) {
+                        add(&line);
+                    }
+                }
                 for line in &self.user_lines {
                     if let Some(own) = &line.before {
                         add(own);
                     }
                     add(line.as_str());
+                }
+                for line in self.teams.iter().flat_map(TeamAccess::lines_after_users) {
+                    add(&line);
                 }
                 add("hostssl all all all scram-sha-256");
             }

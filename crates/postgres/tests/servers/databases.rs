@@ -3,6 +3,7 @@
 //! make by SQL are kept.
 
 mod applications;
+mod closing;
 mod edits;
 mod extensions;
 mod groups;
@@ -10,6 +11,7 @@ mod options;
 mod owners;
 mod resources;
 mod series;
+mod team_access;
 mod tenants;
 
 use std::collections::BTreeSet;

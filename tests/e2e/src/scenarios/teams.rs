@@ -24,10 +24,11 @@ const DATABASE: &str = "PostgresDatabase";
 /// Longer than the interval at which the leader tries a refused resource again.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const READ: &str = "TABLE cards";
+const REJECTED: &str = "pg_hba.conf rejects connection";
 const ROW: &str = "only for team A";
 
-/// This scenario fails if team B reads the table of team A without being named, or if team A does not get its
-/// role and database back after it has deleted their resources.
+/// This scenario fails if team B enters the database of team A without being named, if a deleted role logs in, or
+/// if team A does not get its role and database back after it has deleted their resources.
 pub(crate) async fn share_a_cluster(world: &E2eWorld) -> Result<()> {
     let namespace = world.namespace("teams").await?;
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": {"instances": 1}})).await?;
@@ -35,6 +36,7 @@ pub(crate) async fn share_a_cluster(world: &E2eWorld) -> Result<()> {
     let teams = Teams::install(world, &cluster).await?;
     let Teams { a, b, .. } = &teams;
     teams.expect_isolation(world).await?;
+    teams.expect_refusal(world, b, "reports", REJECTED).await?;
     let secrets = world.api::<Secret>(a);
     ensure!(secrets.get_opt(&names::login_secret("reports")).await?.is_none(), "a refused role has a Secret");
 
@@ -47,7 +49,9 @@ pub(crate) async fn share_a_cluster(world: &E2eWorld) -> Result<()> {
         for (kind, name) in [(DATABASE, "shop"), (ROLE, "shop")] {
             resources(world, a, kind).delete(name, &DeleteParams::default()).await?;
         }
-        if !keeps_secret {
+        if keeps_secret {
+            teams.expect_refusal(world, a, "shop", "is not permitted to log in").await?;
+        } else {
             secrets.delete(&names::login_secret("shop"), &DeleteParams::default()).await?;
         }
         teams.create(world, (a, ROLE, "shop"), json!({})).await?;
@@ -57,6 +61,7 @@ pub(crate) async fn share_a_cluster(world: &E2eWorld) -> Result<()> {
         ensure!(teams.run_as(world, a, "shop", READ).await? == ROW);
     }
     teams.expect_denied(world).await?;
+    teams.expect_refusal(world, b, "reports", REJECTED).await?;
     teams.remove(world).await?;
     world.remove_namespace(&namespace).await
 }
@@ -135,14 +140,26 @@ impl Teams {
 
     /// The roles and the database are the same objects with the same passwords, and still read the row.
     pub(super) async fn expect_kept(&self, world: &E2eWorld, cluster: &Cluster, before: &str) -> Result<()> {
+        for (namespace, role) in [(&self.a, "shop"), (&self.b, "audit")] {
+            expect(world, (namespace, ROLE, role), types::READY, "True", "").await?;
+            // After a restore in place, the role is closed until its resource has been applied again.
+            wait::until("the role reads the row", TIMEOUT, async || {
+                let read = self.run_as(world, namespace, role, READ).await;
+                wait::when(read.as_ref().is_ok_and(|row| row == ROW), || format!("{read:?}"))
+            })
+            .await?;
+        }
         ensure!(
             Self::objects(world, cluster).await? == before,
             "a role, a password or the database has changed"
         );
-        for (namespace, role) in [(&self.a, "shop"), (&self.b, "audit")] {
-            expect(world, (namespace, ROLE, role), types::READY, "True", "").await?;
-            ensure!(self.run_as(world, namespace, role, READ).await? == ROW);
-        }
+        Ok(())
+    }
+
+    pub(super) async fn expect_former_role_closed(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+        let logs_in =
+            sql(world, cluster, "SELECT rolcanlogin FROM pg_roles WHERE rolname = 'former'").await?;
+        ensure!(logs_in.trim() == "f", "the restore has revived a dropped role: {logs_in:?}");
         Ok(())
     }
 
@@ -183,10 +200,18 @@ impl Teams {
 
     async fn expect_denied(&self, world: &E2eWorld) -> Result<()> {
         wait::until("team B may not read the table of team A", TIMEOUT, async || {
-            let may = self
-                .run_as(world, &self.b, "reports", "SELECT has_table_privilege('cards', 'SELECT')")
-                .await?;
+            let query = "SELECT has_table_privilege('reports', 'cards', 'SELECT')";
+            let may = self.run_as(world, &self.a, "shop", query).await?;
             wait::when(may == "f", || may.clone())
+        })
+        .await
+    }
+
+    async fn expect_refusal(&self, world: &E2eWorld, namespace: &str, role: &str, words: &str) -> Result<()> {
+        wait::until(&format!("the login of {role} fails with {words:?}"), TIMEOUT, async || {
+            let login =
+                self.run_as(world, namespace, role, "SELECT").await.map_err(|error| format!("{error:#}"));
+            wait::when(login.as_ref().is_err_and(|error| error.contains(words)), || format!("{login:?}"))
         })
         .await
     }

@@ -73,6 +73,7 @@ pub(super) async fn provision_and_stop(
         NewData::Restored => {
             // Check again, because the spec may have changed while the restored data was verified.
             restore::ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
+            provision::shut_out_original_logins(context).await?;
         }
     }
     provision::provision(context).await?;

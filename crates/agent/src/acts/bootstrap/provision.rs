@@ -11,11 +11,13 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ha::Gate;
 use postgres::Session;
+use postgres::catalog::databases::{DatabasesError, close_restored_roles};
 use postgres::catalog::passwords::{Account, StoredPassword, apply};
 use postgres::catalog::roles::{Application, ensure_application, ensure_member_group};
 use postgres::failover::promote::flush_position;
 
 use crate::acts::context::Context;
+use crate::acts::upkeep::passwords::apply_secrets;
 use crate::configuration::cluster_config::PasswordSecrets;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
@@ -55,6 +57,23 @@ pub(crate) async fn provision(context: &Context) -> anyhow::Result<()> {
 /// Sets the first passwords after an import, whose role and database make the cluster look provisioned.
 pub(super) async fn adopt_imported_application(context: &Context) -> anyhow::Result<()> {
     set_up_accounts(context, &Session::open(&context.server.layout, SQL_TIMEOUT).await?).await
+}
+
+/// Keeps the original's passwords out of restored data: closes the roles of resources, and gives the superuser and
+/// the application's role the passwords of this cluster's Secrets.
+pub(super) async fn shut_out_original_logins(context: &Context) -> anyhow::Result<()> {
+    let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
+    let settings = context.settings()?;
+    match close_restored_roles(&session, &settings.init.owner).await {
+        // Nobody can repair the registry in a backup, so it must not prevent the restore.
+        Err(error @ DatabasesError::DamagedRegistry) => tracing::warn!(%error, "no restored role is closed"),
+        closed => closed.context("the restored roles cannot be closed")?,
+    }
+    // Nor must a preloaded library that refuses the statements.
+    if let Err(error) = apply_secrets(context).await {
+        tracing::warn!(error = format!("{error:#}"), "the passwords are applied after clients are admitted");
+    }
+    Ok(())
 }
 
 async fn set_up_accounts(context: &Context, session: &Session) -> anyhow::Result<()> {

@@ -12,6 +12,7 @@ use postgres::settings::{GateState, ServerSettings};
 use crate::acts::collations::check_new_image;
 use crate::acts::context::Context;
 use crate::acts::stop::stop_postgres;
+use crate::acts::upkeep::access::survey_once_per_run;
 use crate::configuration::parameters::with_lines_of;
 use crate::proxies::Transition;
 
@@ -24,6 +25,7 @@ const VERIFY_DELAY: Duration = Duration::from_millis(250);
 /// must already know the first WAL position and the first transaction id of this start as primary.
 pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
     check_new_image(context).await?;
+    survey_once_per_run(context).await;
     let state = context.record.get();
     let record = state.record().context("the record is not known")?;
     let leader = record.leader.as_ref().context("the record names no leader")?;
@@ -83,6 +85,7 @@ impl Drop for Opening<'_> {
 /// Opens the gate of a standby to readers, after the write Service has stopped pointing to this pod.
 pub(crate) async fn open_to_readers(context: &Context) -> anyhow::Result<()> {
     check_new_image(context).await?;
+    survey_once_per_run(context).await;
     let session = context.server.session().await?;
     ensure!(postgres::failover::promote::in_recovery(&session).await?, "PostgreSQL is not a standby");
     let facts = context.server.facts.get();

@@ -28,6 +28,9 @@ pub(crate) async fn prepare_members(context: &Context, members: &BTreeSet<Member
         let existing = slots(&session).await?;
         wanted.retain(|member| existing.iter().any(|slot| slot.member == *member && !slot.is_lost()));
     }
+    if context.server.facts.get().gate == ha::Gate::Open {
+        crate::acts::upkeep::access::survey_once_per_run(context).await;
+    }
     context.server.facts.update(|facts| facts.prepared.extend(&wanted));
     let facts = context.server.facts.get();
     let settings = context.configuration(None, &facts.names, facts.gate_state())?;

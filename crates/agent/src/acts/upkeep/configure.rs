@@ -12,6 +12,7 @@ use postgres::settings::reload::{FileErrors, ReloadError, reload_strictly};
 use postgres::settings::session_libraries::find_login_failure;
 use postgres::settings::{GateState, floors};
 
+use super::access::survey_once_per_run;
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
 use crate::configuration::cluster_config::ClusterConfig;
@@ -37,6 +38,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let requires_tls_13 = context.requires_tls_13();
     let site_archive_timeout = context.site_archive_timeout();
     context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
+    survey_once_per_run(context).await;
     let session = context.server.session().await?;
     let logical_mode = logical_slots::adopt_wanted_mode(context);
     Box::pin(apply_or_fall_back(context, &session, &wanted, before.clone())).await?;

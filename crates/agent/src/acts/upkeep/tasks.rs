@@ -77,6 +77,8 @@ tasks! {
     Readers: "admit-readers", OnChange, NO_PAUSE, "admitting read-only clients";
     /// Close this standby's gate if it is the successor in a switchover, so that its promotion is faster.
     Succession: "succession", OnChange, NO_PAUSE, "disconnecting clients before a switchover";
+    /// Follow changes of the teams' rights, and end the sessions of roles that have lost their access.
+    Access: "access", Periodic, InRun(secs(2)), "checking which databases teams may enter";
     /// Inspect the server for problems that the user should know about.
     Inspect: "inspect", Periodic, Always(secs(15)), "checking the server's settings";
     /// Apply the PostgresRole and PostgresDatabase resources.

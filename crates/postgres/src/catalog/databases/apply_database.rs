@@ -2,7 +2,7 @@
 //!
 //! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/series.rs`.
 
-use super::grants::revocations::{has_rights_to_withdraw, withdraw_grants};
+use super::grants::revocations::{has_rights_to_withdraw, withdraw_from_teams, withdraw_grants};
 use super::owner::change_owner;
 use super::{
     DatabaseContents, DatabaseSpec, DatabasesError, UnexpectedRole, ensure_contents, ensure_database,
@@ -56,6 +56,7 @@ where
     let options = ensure_database_options(session, database).await;
     let inside = async {
         if !ensured.has_contents && contents.is_empty() {
+            withdraw_from_teams(session, database, contents).await?;
             return Ok(AppliedDatabase::default());
         }
         let inside = enter().await?;
@@ -79,5 +80,5 @@ where
     if has_rights_to_withdraw(session, database, contents).await? {
         withdraw_grants(&enter().await?, database, contents).await?;
     }
-    Ok(())
+    withdraw_from_teams(session, database, contents).await
 }

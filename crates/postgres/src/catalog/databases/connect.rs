@@ -1,6 +1,10 @@
-//! Grants and revokes the right to connect to a database. Open sessions continue.
+//! Grants and revokes the right to connect to a database. [`teams`] and [`survey`] have the stricter rules for the
+//! roles of teams.
 //!
 //! Tested by `tests/servers/databases/applications.rs`.
+
+pub(super) mod survey;
+pub(super) mod teams;
 
 use super::registry::RegistryEntry;
 use super::{ALL_ROLES, DatabasesError, contents::database_owner};
@@ -75,9 +79,18 @@ async fn set_right(
 ) -> Result<bool, DatabasesError> {
     let differs = has_right(session, role).await? != wanted;
     if differs {
-        let (verb, preposition) = if wanted { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
-        let (database, role) = (quote_identifier(database)?, quote_identifier(role)?);
-        session.batch(WHAT, &format!("{verb} CONNECT ON DATABASE {database} {preposition} {role}")).await?;
+        change_right(session, database, role, wanted).await?;
     }
     Ok(differs)
+}
+
+async fn change_right(
+    session: &Session,
+    database: &str,
+    role: &str,
+    wanted: bool,
+) -> Result<(), DatabasesError> {
+    let (verb, preposition) = if wanted { ("GRANT", "TO") } else { ("REVOKE", "FROM") };
+    let (database, role) = (quote_identifier(database)?, quote_identifier(role)?);
+    Ok(session.batch(WHAT, &format!("{verb} CONNECT ON DATABASE {database} {preposition} {role}")).await?)
 }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::extensions::ensure_extensions;
 use super::grants::lost_grants::check_grants;
 use super::grants::{Grant, update_grants};
-use super::{Connect, DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
+use super::{ALL_ROLES, Connect, DatabasesError, Tenant, UnexpectedRole, Verdict, in_transaction};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
 
@@ -42,6 +42,11 @@ impl DatabaseContents {
             && self.grants.is_empty()
             && self.schemas.is_empty()
             && self.connect.is_none()
+    }
+
+    /// Whether the manifest says that every role may connect, which includes the roles of all teams.
+    pub(super) fn admits_everybody(&self) -> bool {
+        self.connect == Some(Connect::Public) || self.grants.contains_key(ALL_ROLES)
     }
 }
 

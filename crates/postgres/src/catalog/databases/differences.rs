@@ -120,8 +120,8 @@ pub async fn read_database_differences(
     Ok(kept.into_iter().chain(locked_out).collect())
 }
 
-/// The roles that can log in, and that a resource has made whose UID is not among `resources`. A restore brings such
-/// roles back with their passwords, and `deletionPolicy: Retain` leaves them behind.
+/// The roles that can log in, and that a resource has made whose UID is not among `resources`. These are released, or
+/// only the other site has a resource for them.
 pub async fn list_roles_without_resource(
     session: &Session,
     resources: &BTreeSet<&str>,

@@ -105,6 +105,7 @@ pub(super) async fn update_grants(
     }
     (entry.owner, entry.inherited) = (Some(owner), false);
     connect::update(session, &mut entry, contents.connect).await?;
+    connect::teams::admit_teams(session, database, contents.admits_everybody()).await?;
     registry.claim(session, uid, entry).await?;
     Ok(unexpected)
 }

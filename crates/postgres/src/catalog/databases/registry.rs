@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::grants::granted_schemas::SchemaOids;
+use super::role::closing::Standing;
 use super::{Access, Attribute, Claim, DatabasesError, ObjectKind, Parameters};
 use crate::catalog::first_system::with_first_system;
 use crate::server::quoting::{quote_identifier, quote_literal};
@@ -116,6 +117,9 @@ pub(super) struct RegistryEntry {
     pub(super) has_team_groups: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) schema_oids: Option<SchemaOids>,
+    /// `None` for a database. Agents before revision 6 lose this field.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) standing: Option<Standing>,
 }
 
 /// The entry from which a refused resource may take rights away.
@@ -156,6 +160,7 @@ impl RegistryEntry {
             group_oids: BTreeMap::new(),
             has_team_groups: false,
             schema_oids: None,
+            standing: None,
         }
     }
 
@@ -192,8 +197,27 @@ impl Registry {
     /// The entry of an existing object, whichever resource it belongs to. An object that was renamed by SQL
     /// has an entry under its former name.
     pub(super) fn of_object(&self, kind: ObjectKind, name: &str, oid: u32) -> Option<&RegistryEntry> {
-        let entries = self.objects.values().filter(|entry| entry.kind == kind && entry.oid == Some(oid));
-        entries.max_by_key(|entry| entry.name == name)
+        self.holder_of(kind, name, oid).map(|(_, entry)| entry)
+    }
+
+    /// Like [`Self::of_object`], with the UID of the resource.
+    pub(super) fn holder_of(
+        &self,
+        kind: ObjectKind,
+        name: &str,
+        oid: u32,
+    ) -> Option<(&String, &RegistryEntry)> {
+        let entries = self.objects.iter().filter(|(_, entry)| entry.kind == kind && entry.oid == Some(oid));
+        entries.max_by_key(|(_, entry)| entry.name == name)
+    }
+
+    /// The OID of the object that belongs to the resource `uid`.
+    pub(super) fn oid_of(&self, uid: &str) -> Option<u32> {
+        self.objects.get(uid)?.oid
+    }
+
+    pub(super) fn entries(&self) -> impl Iterator<Item = &RegistryEntry> {
+        self.objects.values()
     }
 
     /// The entry with this name. There is at most one.
@@ -333,6 +357,7 @@ mod tests {
             include_str!("../../../../../tests/released/v2/databases/two-teams/registry.json"),
             include_str!("../../../../../tests/released/v3/databases/options/registry.json"),
             include_str!("../../../../../tests/released/v5/databases/schemas/registry.json"),
+            include_str!("../../../../../tests/released/v6/databases/edited-rights/registry.json"),
         ] {
             let registry: Registry = serde_json::from_str(released).unwrap();
             assert_eq!(serde_json::to_string(&registry).unwrap(), released);

@@ -3,11 +3,13 @@
 //! Tested by `tests/servers/databases.rs`.
 
 pub(super) mod attributes;
+pub(super) mod closing;
 mod memberships;
 pub(super) mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::connect::teams::set_team_membership;
 use super::parameters::{Parameters, update_parameters};
 use super::registry::{Registry, RegistryEntry};
 use super::{Claim, DatabasesError, ExistingRole, ObjectKind, in_transaction};
@@ -17,6 +19,7 @@ use crate::replication::logical_slots::lost::ensure_slots_role;
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{Session, column};
 use attributes::{Attribute, note_denied, update_attributes};
+use closing::{Standing, has_former_password};
 use memberships::{has_membership_options, remove_former_team, update_memberships};
 use withdrawal::withdraw_from_role;
 
@@ -135,7 +138,18 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     prepare_wide_rights(session, role, &entry).await?;
     note_denied(session, role, &mut entry, is_edited).await?;
     update_rights(session, &registry, role, &mut entry).await?;
+    if role.claim.tenant.is_some() {
+        set_team_membership(session, &role.name, is_team(role)).await?;
+    }
+    let loses_password =
+        existing.as_ref().is_some_and(|it| has_former_password(&registry, &role.claim.uid, &role.name, it));
     let mut stored = existing.and_then(|existing| existing.password);
+    if loses_password {
+        session
+            .batch("remove the password of a closed role", &format!("ALTER ROLE {name} PASSWORD NULL"))
+            .await?;
+        (stored, entry.password) = (None, None);
+    }
     if entry.password.is_none()
         && stored.as_ref().is_some_and(|stored| stored.starts_with("md5"))
         && refuses_md5(session, &role.name).await?
@@ -156,6 +170,7 @@ async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Resul
     entry.namespace = role.claim.namespace(recorded.as_ref());
     entry.password = salt.or(entry.password);
     entry.generation = role.claim.generation.or(entry.generation);
+    entry.standing = role.claim.tenant.as_ref().map(|it| Standing::Applied(it.cluster_identity.clone()));
     entry.has_team_groups = is_team(role) && !entry.member_of.is_empty();
     remove_former_team(session, &mut registry, &entry).await?;
     registry.claim(session, &role.claim.uid, entry).await?;

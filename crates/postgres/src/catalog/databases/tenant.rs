@@ -10,6 +10,8 @@ pub struct Tenant {
     pub namespace: String,
     /// The namespace of the cluster. A role that the registry does not list counts as its role.
     pub cluster_namespace: String,
+    /// Tells the cluster from its copies and from its other site, which have the same registry.
+    pub cluster_identity: String,
     /// The other namespaces that the cluster allows.
     pub allowed_namespaces: BTreeSet<String>,
     /// Whether the cluster's spec assigns the requested name to this namespace.

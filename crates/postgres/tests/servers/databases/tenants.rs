@@ -15,10 +15,13 @@ const RELEASED_LIST: &str =
 const RELEASED_REGISTRY: &str =
     include_str!("../../../../../tests/released/v2/databases/two-teams/registry.json");
 
+pub(super) const IDENTITY: &str = "the cluster";
+
 pub(super) fn tenant(namespace: &str, own_roles: &[&str]) -> Tenant {
     Tenant {
         namespace: namespace.to_owned(),
         cluster_namespace: "shop".to_owned(),
+        cluster_identity: IDENTITY.to_owned(),
         allowed_namespaces: ["team-a", "team-b"].map(str::to_owned).into(),
         assigned: false,
         contested: false,
@@ -36,7 +39,7 @@ pub(super) fn role_of(namespace: &str, uid: &str, name: &str) -> RoleSpec {
     RoleSpec { claim, name: name.to_owned(), password: None, ..role(uid, false, "") }
 }
 
-fn with_password(role: RoleSpec, password: &str) -> RoleSpec {
+pub(super) fn with_password(role: RoleSpec, password: &str) -> RoleSpec {
     RoleSpec { password: Some(PasswordSpec { verifier: Verifier::new(password), generated: true }), ..role }
 }
 

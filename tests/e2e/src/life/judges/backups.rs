@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use api::conditions::types;
 use api::names::{self, paths};
 use api::{PostgresCluster, RepositoryStatus};
@@ -21,6 +21,7 @@ use crate::world::{E2eWorld, now};
 
 /// The status moves the end of the window every five minutes, and a segment is archived after one.
 const MAX_WINDOW_AGE: Duration = Duration::from_mins(7);
+const OPEN_TEAM_ROLES: &str = "SELECT rolname FROM pg_roles WHERE rolname LIKE 'team-%' AND rolcanlogin";
 /// The message comes first, because PostgreSQL does not switch an empty segment.
 const SWITCH_WAL: &str =
     "SELECT pg_logical_emit_message(false, 'life', ''); SELECT pg_walfile_name(pg_switch_wal())";
@@ -130,6 +131,8 @@ pub(super) async fn ensure_restorable(
     .await?;
     rows::wait_for_writes(world, cluster, clients, moment).await?;
     rows::ensure_rows(world, &copy, &names::pod(&name, 0), clients, Reach::Exactly(moment), false).await?;
+    let open = sql_on(world, &copy, &names::pod(&name, 0), OPEN_TEAM_ROLES).await?;
+    ensure!(open.trim().is_empty(), "roles of the original's resources log in to the copy: {open}");
     if !written_repositories(&seen).is_empty() {
         // The first backup waits for its own WAL, so it shows that the copy archives.
         copy.wait_for_condition(world, types::BACKUP_HEALTHY, |it| it.status == "True").await?;

@@ -69,7 +69,7 @@ pub(crate) async fn go_back_and_return(world: &E2eWorld) -> Result<()> {
     ensure!(as_application(ROWS).await? == "1,2", "the dropped table is not back");
     cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
     teams.expect_kept(world, &cluster, &objects).await?;
-    ensure!(manual.run(&namespace, "rolesWithoutResource").await?.contains("former"));
+    Teams::expect_former_role_closed(world, &cluster).await?;
     let after = identities(world, &cluster).await?;
     ensure!(after == before, "{before} became {after}");
     ensure_manifest_applies(world, &cluster).await?;

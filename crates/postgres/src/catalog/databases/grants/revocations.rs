@@ -25,6 +25,20 @@ pub(in crate::catalog::databases) async fn has_rights_to_withdraw(
     Ok(held.is_some_and(|held| !held.entry.grants.is_empty() || closes(contents)))
 }
 
+/// Closes the database to other teams, unless the manifest admits everybody. This works from a session in any database.
+pub(in crate::catalog::databases) async fn withdraw_from_teams(
+    session: &Session,
+    database: &DatabaseSpec,
+    contents: &DatabaseContents,
+) -> Result<(), DatabasesError> {
+    if !contents.admits_everybody()
+        && held_entry(session, &Registry::read(session).await?, database).await?.is_some()
+    {
+        connect::teams::admit_teams(session, &database.name, false).await?;
+    }
+    Ok(())
+}
+
 /// Revokes what an edit takes away, and the rights that a role of another namespace got in place of the namespace's
 /// own role of that name. It gives nothing, so that it can follow any error of the resource.
 pub(in crate::catalog::databases) async fn withdraw_grants(

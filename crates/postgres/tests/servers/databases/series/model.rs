@@ -72,6 +72,10 @@ pub(super) struct Model {
     pub(super) database: DatabaseManifest,
     /// The roles that were granted `CONNECT`. `None` while everybody may connect.
     pub(super) admitted: Option<BTreeSet<Role>>,
+    /// Whether the manifest in effect admits everybody, which other teams need.
+    pub(super) admits_teams: bool,
+    /// Whether the other team's role was granted `CONNECT`, which outlasts `connect: granted`.
+    pub(super) stranger_has_connect: bool,
     pub(super) objects: Objects,
 }
 
@@ -86,6 +90,8 @@ impl Model {
             roles: DECLARED.map(|role| (role, RoleManifest::default())).into(),
             database: DatabaseManifest::first(),
             admitted: None,
+            admits_teams: false,
+            stranger_has_connect: false,
             objects: Objects { schemas: [PUBLIC].into(), ..Objects::default() },
         }
     }
@@ -133,6 +139,9 @@ impl Model {
         }
         let closes =
             wanted.connect == Some(Connect::Granted) && !wanted.grants.contains_key(&Role::Everybody);
+        let admits_everybody =
+            wanted.connect == Some(Connect::Public) || wanted.grants.contains_key(&Role::Everybody);
+        self.admits_teams &= admits_everybody;
         if !reasons.is_empty() {
             self.withdraw(wanted, closes);
             return reasons;
@@ -147,6 +156,10 @@ impl Model {
             let has_merged = |role| former != wanted.owner && [former, wanted.owner].contains(&role);
             admitted.retain(|role| wanted.grants.contains_key(role) && !has_merged(*role));
         }
+        self.admits_teams |= admits_everybody && self.admitted.is_none();
+        self.stranger_has_connect = wanted.grants.contains_key(&Role::Stranger)
+            && wanted.owner != Role::Stranger
+            && (self.stranger_has_connect || wanted.connect == Some(Connect::Granted));
         let can_log_in =
             |role: &Role| *role == Role::Stranger || self.roles.get(role).is_some_and(|it| !it.nologin);
         let is_locked_out = wanted.grants.keys().any(|role| can_log_in(role) && !self.can_connect(*role));
@@ -164,6 +177,8 @@ impl Model {
             schemas.retain(|schema| wanted_schemas.contains(schema));
             true
         });
+        self.stranger_has_connect = grants.contains_key(&Role::Stranger)
+            && (self.stranger_has_connect || (closes && self.admitted.is_none()));
         match &mut self.admitted {
             Some(admitted) => admitted.retain(|role| grants.contains_key(role)),
             None => self.admitted = closes.then(|| grants.keys().copied().collect()),
@@ -188,6 +203,15 @@ impl Model {
             (Refusal::SecurityDefiner, objects.has_security_definer),
             (Refusal::OwnerHasObjects, owns_schema(new)),
         ])
+    }
+
+    /// Whether `pg_hba.conf` lets the role of the other team into the database. No role is its group.
+    pub(super) fn admits_stranger(&self) -> bool {
+        let grant = self.database.grants.get(&Role::Stranger);
+        self.admits_teams
+            || self.database.owner == Role::Stranger
+            || grant.is_some_and(|(_, schemas)| !schemas.is_empty())
+            || self.stranger_has_connect
     }
 
     fn is_privileged(&self, role: Role) -> bool {

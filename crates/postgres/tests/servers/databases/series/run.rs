@@ -7,6 +7,7 @@ use postgres::catalog::databases::{Access, Attribute, DatabasesError, Grant, Rol
 use tokio::sync::OnceCell;
 
 use super::super::resources::{DatabaseResource, make_role, new_role};
+use super::super::team_access::follow_catalogs;
 use super::model::{Model, Refusal};
 use super::probe::{LATER, abilities};
 use super::steps::{
@@ -82,7 +83,11 @@ async fn compare(one: &PgMember, session: &Session, series: &Series) -> Result<V
         edited.apply_role(role).await?;
     }
     let fresh = Deployment::like(one, session, &edited.model).await?;
+    follow_catalogs(one, session).await;
     let (actual, expected) = (edited.abilities().await, fresh.abilities().await);
+    if actual.contains("Stranger: is refused with 28000") == edited.model.admits_stranger() {
+        return Err(format!("the other team is admitted unlike {:?}", edited.model));
+    }
     if actual == expected {
         return Ok(edited.refusals);
     }
@@ -182,6 +187,18 @@ impl<'a> Deployment<'a> {
                     .iter()
                     .map(|it| format!("GRANT CONNECT ON DATABASE {database} TO {}", FRESH.role(*it))),
             );
+        }
+        if model.stranger_has_connect {
+            sql.push(format!(
+                "GRANT CONNECT ON DATABASE {} TO {}",
+                FRESH.database(),
+                FRESH.role(Role::Stranger)
+            ));
+        }
+        if model.admits_teams {
+            sql.push(format!("GRANT CONNECT ON DATABASE {} TO matriarch_teams", FRESH.database()));
+        } else {
+            sql.push(format!("REVOKE CONNECT ON DATABASE {} FROM matriarch_teams", FRESH.database()));
         }
         for (role, owner) in &model.objects.own_schemas {
             sql.push(format!("CREATE SCHEMA own_{role:?} AUTHORIZATION {}", FRESH.role(*owner)));

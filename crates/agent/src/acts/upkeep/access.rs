@@ -1,0 +1,76 @@
+//! Keeps the teams' lines of `pg_hba.conf` in step with the catalogs, and ends the sessions of roles that have lost
+//! their access. Every member does this for its own server.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use postgres::catalog::databases::AccessSurvey;
+use postgres::settings::TeamAccess;
+use postgres::settings::reload::reload;
+
+use crate::acts::context::Context;
+
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The result of the last survey.
+#[derive(Debug, Default)]
+pub(crate) struct KnownAccess {
+    /// With the run of PostgreSQL in which it was read.
+    last: Mutex<(Option<u64>, TeamAccess)>,
+    /// Whether the server may have other lines than those of `last`.
+    needs_reload: AtomicBool,
+}
+
+impl KnownAccess {
+    pub(crate) fn teams(&self) -> TeamAccess {
+        self.lock().1.clone()
+    }
+
+    /// Whether the last survey is from this run, and has found no team.
+    pub(super) fn has_no_teams(&self, run: u64) -> bool {
+        let last = self.lock();
+        last.0 == Some(run) && !last.1.has_teams()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, (Option<u64>, TeamAccess)> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Call this before writing an open gate for a running server. If it fails, teams wait for [`update_access`].
+pub(crate) async fn survey_once_per_run(context: &Context) {
+    let is_known = context.access.lock().0 == Some(context.server.facts.get().run);
+    if !is_known && let Err(error) = Box::pin(survey(context)).await {
+        tracing::warn!(error = format!("{error:#}"), "it is not known yet which databases teams may enter");
+    }
+}
+
+async fn survey(context: &Context) -> anyhow::Result<AccessSurvey> {
+    let run = context.server.facts.get().run;
+    let survey = AccessSurvey::read(&*context.server.session().await?).await?;
+    let teams = survey.team_access();
+    let mut last = context.access.lock();
+    context.access.needs_reload.fetch_or(last.1 != teams, Ordering::Relaxed);
+    *last = (Some(run), teams);
+    Ok(survey)
+}
+
+pub(super) async fn update_access(context: &Context) -> anyhow::Result<()> {
+    let was_interrupted = context.access.needs_reload.load(Ordering::Relaxed);
+    let survey = Box::pin(survey(context)).await?;
+    let session = context.server.session().await?;
+    if context.access.needs_reload.load(Ordering::Relaxed) {
+        let facts = context.server.facts.get();
+        let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
+        if settings.write_hba(&context.server.layout).await? || was_interrupted {
+            reload(&context.server.layout, &session, RELOAD_TIMEOUT).await?;
+        }
+        context.access.needs_reload.store(false, Ordering::Relaxed);
+    }
+    let sessions = survey.end_barred_sessions(&session).await?;
+    if sessions > 0 {
+        tracing::info!(sessions, "ended the sessions of roles that have lost their access");
+    }
+    Ok(())
+}

@@ -1,0 +1,179 @@
+//! Closes roles, which means `NOLOGIN`: when their PostgresRole is deleted, and after a restore.
+//!
+//! A closed role keeps its objects and rights. A resource opens it again, and `ALTER ROLE … LOGIN` releases it from
+//! all resources. Tested by `tests/servers/databases/closing.rs`.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::catalog::databases::registry::{Registry, RegistryEntry};
+use crate::catalog::databases::{Claim, DatabasesError, ExistingRole, ObjectKind, in_transaction};
+use crate::catalog::scram::Verifier;
+use crate::server::quoting::quote_identifier;
+use crate::server::session::{Session, column};
+
+/// Whether a role's login depends on a resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(in crate::catalog::databases) enum Standing {
+    /// The cluster with this identity has applied the resource. Only that cluster can tell that it is deleted, because
+    /// each site has resources of its own.
+    Applied(String),
+    /// Closed, because the resource is deleted.
+    Deleted,
+    /// Closed by a restore.
+    Restored,
+    /// Only SQL decides whether the role logs in.
+    Released,
+}
+
+impl Standing {
+    fn is_closed(&self) -> bool {
+        matches!(self, Self::Deleted | Self::Restored)
+    }
+}
+
+/// All PostgresRoles that refer to a cluster.
+#[derive(Debug)]
+pub struct ListedRoles<'a> {
+    /// As in [`crate::catalog::databases::Tenant`].
+    pub cluster_identity: &'a str,
+    pub uids: BTreeSet<&'a str>,
+    /// The name that each resource requests.
+    pub requests: Vec<(&'a str, Claim)>,
+}
+
+impl ListedRoles<'_> {
+    /// Whether a resource may take the role over, and has not done so yet, for example because it has a mistake.
+    fn has_successor(&self, role: &RegisteredRole) -> bool {
+        self.requests.iter().any(|(name, claim)| {
+            *name == role.name && claim.check_takeover(ObjectKind::Role, name, Some(&role.entry)).is_ok()
+        })
+    }
+}
+
+/// An existing role with its entry in the registry.
+struct RegisteredRole {
+    uid: String,
+    entry: RegistryEntry,
+    /// It differs from the name in `entry` if SQL has renamed the role.
+    name: String,
+    can_log_in: bool,
+}
+
+impl RegisteredRole {
+    async fn read_all(session: &Session, registry: &Registry) -> Result<Vec<Self>, DatabasesError> {
+        const WHAT: &str = "find the roles that resources have made";
+        const QUERY: &str =
+            "SELECT oid, rolname::text, rolcanlogin FROM pg_roles WHERE oid = ANY ($1::oid[])";
+        let mut roles = Vec::new();
+        for row in session.rows(WHAT, QUERY, &[&registry.roles_except(&BTreeSet::new())]).await? {
+            let (name, can_log_in): (String, bool) = (column(WHAT, &row, 1)?, column(WHAT, &row, 2)?);
+            if let Some((uid, entry)) = registry.holder_of(ObjectKind::Role, &name, column(WHAT, &row, 0)?) {
+                roles.push(Self { uid: uid.clone(), entry: entry.clone(), name, can_log_in });
+            }
+        }
+        Ok(roles)
+    }
+
+    fn is_released(&self) -> bool {
+        let standing = self.entry.standing.as_ref();
+        standing.is_some_and(|it| *it == Standing::Released || (it.is_closed() && self.can_log_in))
+    }
+
+    /// Call this in a transaction.
+    async fn set_standing(
+        mut self,
+        session: &Session,
+        registry: &mut Registry,
+        standing: Standing,
+    ) -> Result<(), DatabasesError> {
+        // If SQL has locked the role, `login` stays true, so that the same resource does not unlock it.
+        if standing.is_closed() && self.can_log_in {
+            session
+                .batch("close a role", &format!("ALTER ROLE {} NOLOGIN", quote_identifier(&self.name)?))
+                .await?;
+            self.entry.login = Some(false);
+        }
+        self.entry.standing = Some(standing);
+        registry.claim(session, &self.uid, self.entry).await
+    }
+}
+
+/// Closes the roles that this cluster has applied and that `listed` lacks, if the UIDs of their resources are in
+/// `may_close`. Returns the UIDs of the others that it lacks.
+///
+/// A role that lost its resource under an agent that closed none counts as released.
+pub async fn close_deleted_roles(
+    session: &Session,
+    listed: &ListedRoles<'_>,
+    may_close: &BTreeSet<String>,
+) -> Result<BTreeSet<String>, DatabasesError> {
+    in_transaction(session, async {
+        let mut registry = Registry::read(session).await?;
+        let applied_here = Standing::Applied(listed.cluster_identity.to_owned());
+        let mut missing = BTreeSet::new();
+        for role in RegisteredRole::read_all(session, &registry).await? {
+            let is_unmanaged = role.entry.standing.is_none() || role.is_released();
+            let standing = if listed.uids.contains(role.uid.as_str()) {
+                is_unmanaged.then(|| applied_here.clone())
+            } else if listed.has_successor(&role) {
+                None
+            } else if is_unmanaged {
+                Some(Standing::Released)
+            } else if role.entry.standing.as_ref() != Some(&applied_here) {
+                None
+            } else if may_close.contains(&role.uid) {
+                tracing::info!(role = role.name, "closing a role, because its PostgresRole is deleted");
+                Some(Standing::Deleted)
+            } else {
+                missing.insert(role.uid.clone());
+                None
+            };
+            if let Some(standing) = standing {
+                role.set_standing(session, &mut registry, standing).await?;
+            }
+        }
+        Ok(missing)
+    })
+    .await
+}
+
+/// Closes every role of a resource that is not released. Call this before restored data admits a client.
+///
+/// It releases `application`, whose password comes from the cluster's Secret, and which no resource may name.
+pub async fn close_restored_roles(session: &Session, application: &str) -> Result<(), DatabasesError> {
+    in_transaction(session, async {
+        let mut registry = Registry::read(session).await?;
+        for role in RegisteredRole::read_all(session, &registry).await? {
+            let stays = role.is_released() || role.name == application;
+            let standing = if stays { Standing::Released } else { Standing::Restored };
+            role.set_standing(session, &mut registry, standing).await?;
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// The OIDs of the closed roles, among them those that SQL has just released.
+pub(in crate::catalog::databases) fn closed_roles(registry: &Registry) -> Vec<u32> {
+    let closed = registry.entries().filter(|entry| entry.standing.as_ref().is_some_and(Standing::is_closed));
+    closed.filter_map(|entry| entry.oid).collect()
+}
+
+/// Whether a closed role must lose its password when the resource `uid` gets it. A new resource brings its own
+/// password only after the role was applied once, and the former one must not log in meanwhile.
+///
+/// A password that SQL has set stays, unless another cluster's role had it.
+pub(super) fn has_former_password(registry: &Registry, uid: &str, name: &str, role: &ExistingRole) -> bool {
+    let holder = registry.holder_of(ObjectKind::Role, name, role.oid);
+    let Some((holder, entry)) = holder.filter(|_| !role.login) else { return false };
+    let salt = role.password.as_deref().and_then(Verifier::parse).map(|stored| stored.salt_text());
+    let is_from_resource = salt.is_some() && salt == entry.password;
+    match entry.standing {
+        Some(Standing::Deleted) => is_from_resource,
+        Some(Standing::Restored) => is_from_resource || holder != uid,
+        Some(Standing::Applied(_) | Standing::Released) | None => false,
+    }
+}
