@@ -28,6 +28,11 @@ pub fn quote_identifier(name: &str) -> Result<String, IdentifierError> {
     Ok(format!("\"{}\"", name.replace('"', "\"\"")))
 }
 
+/// Quotes the name of a parameter, which may have several parts, such as `app.key`.
+pub(crate) fn quote_parameter(name: &str) -> Result<String, IdentifierError> {
+    Ok(name.split('.').map(quote_identifier).collect::<Result<Vec<_>, _>>()?.join("."))
+}
+
 /// Quotes a literal. The result is valid whether `standard_conforming_strings` is on or off.
 pub fn quote_literal(text: &str) -> Result<String, IdentifierError> {
     if text.contains('\0') {

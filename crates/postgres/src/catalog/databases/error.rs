@@ -42,6 +42,11 @@ pub enum DatabasesError {
     )]
     OwnerChangeOvertaken,
     #[error(
+        "spec.owner: the change has given way to transactions that use the {object}, and is tried again. End a long \
+         transaction or a dump, or pause the application for a moment"
+    )]
+    OwnerChangeBlocked { object: String, is_deadlock: bool },
+    #[error(
         "the role {0:?} was not made by a PostgresRole of the same namespace; name one that was in spec.owner"
     )]
     ForeignOwner(String),

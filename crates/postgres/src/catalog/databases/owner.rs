@@ -1,10 +1,13 @@
 //! Applies an edit of `spec.owner`: the new owner gets the database and what the former owner has in it, in one
 //! transaction. `REASSIGN OWNED` will not do, because it also moves the role's other databases.
 //!
-//! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/series.rs`.
+//! Tested by `tests/servers/databases/owners.rs` and `tests/servers/databases/series.rs`.
 
 mod default_privileges;
+mod lock_waits;
 mod owned_objects;
+mod policies;
+mod role_settings;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -18,7 +21,10 @@ use super::{
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{Session, SqlError};
 use default_privileges::move_default_privileges;
-use owned_objects::{OwnedObjects, most_objects};
+use lock_waits::{LockWindow, Retries};
+use owned_objects::{OwnedObjects, most_locks};
+use policies::extend_policies;
+use role_settings::{copy_settings, search_path_statements};
 
 const WHAT: &str = "change the owner of a database";
 
@@ -32,7 +38,8 @@ pub enum OwnerObstacle {
     SecurityDefiner(String),
     /// An edit back would move those objects as well.
     OwnsObjects(String),
-    TooManyObjects(usize),
+    /// Their locks would leave too few for the applications, and for the standbys, which replay them.
+    TooManyObjects,
 }
 
 impl fmt::Display for OwnerObstacle {
@@ -42,9 +49,7 @@ impl fmt::Display for OwnerObstacle {
             Self::Privileged(role) => write!(f, "the role {role:?} is privileged"),
             Self::SecurityDefiner(function) => write!(f, "the function {function} is SECURITY DEFINER"),
             Self::OwnsObjects(role) => write!(f, "the role {role:?} owns objects in the database already"),
-            Self::TooManyObjects(most) => {
-                write!(f, "max_locks_per_transaction lets one transaction move only {most}")
-            }
+            Self::TooManyObjects => f.write_str("they need over half of the free lock table"),
         }
     }
 }
@@ -56,38 +61,53 @@ pub(super) async fn change_owner(
     former: &str,
     contents: &DatabaseContents,
 ) -> Result<(), DatabasesError> {
-    in_transaction(session, async {
-        let uid = &database.claim.uid;
-        // An edit that is bound to fail must not lock all tables at each attempt.
-        check_grantees(session, uid, &database.name, contents).await?;
-        let most = most_objects(session).await?;
-        let objects = OwnedObjects::read(session, former, most).await?;
-        let give = format!(
-            "ALTER DATABASE {} OWNER TO {}",
-            quote_identifier(&database.name)?,
-            quote_identifier(&database.owner)?
-        );
-        let obstacle = find_obstacle(session, database, former, &objects, most).await?;
-        let moves = obstacle.is_none();
-        if let Some(obstacle) = obstacle.filter(|_| !objects.is_empty()) {
-            let sql = objects.advice(session, former, &database.owner, &give).await?;
-            return Err(DatabasesError::OwnerNotChanged { former: former.to_owned(), obstacle, sql });
-        }
-        // PostgreSQL merges what these two roles were granted into the owner's own rights.
-        let owners = BTreeSet::from([former, database.owner.as_str()]);
-        revoke_from_owners(session, uid, &database.name, contents, &owners).await?;
-        if moves {
-            objects.give_to(session, &database.owner).await?;
-            move_default_privileges(session, former, &database.owner).await?;
-            check_moved(session, former, &database.owner, &objects, most).await?;
-            record_owner(session, database).await?;
-        }
-        session.batch(WHAT, &give).await?;
-        // A role of another namespace may just have lost the rights that it was allowed to keep.
-        check_grantees(session, uid, &database.name, contents).await?;
-        update_grants(session, uid, &database.name, contents).await.map(drop)
-    })
-    .await
+    let mut retries = Retries::new();
+    loop {
+        let change = Box::pin(try_change(session, database, former, contents, retries.contended()));
+        let Err(error) = in_transaction(session, change).await else { return Ok(()) };
+        retries.wait_after(error).await?;
+    }
+}
+
+/// Runs in a transaction, and locks the `contended` objects first.
+async fn try_change(
+    session: &Session,
+    database: &DatabaseSpec,
+    former: &str,
+    contents: &DatabaseContents,
+    contended: &[String],
+) -> Result<(), DatabasesError> {
+    let (uid, new) = (&database.claim.uid, database.owner.as_str());
+    // An edit that is bound to fail must not lock all tables at each attempt.
+    check_grantees(session, uid, &database.name, contents).await?;
+    let most = most_locks(session).await?;
+    let objects = OwnedObjects::read(session, former, most).await?;
+    let give =
+        format!("ALTER DATABASE {} OWNER TO {}", quote_identifier(&database.name)?, quote_identifier(new)?);
+    let obstacle = find_obstacle(session, database, former, &objects, most).await?;
+    if let Some(obstacle) = obstacle.clone().filter(|_| !objects.is_empty()) {
+        let mut last = search_path_statements(session, database, former).await?;
+        last.push(give);
+        let sql = objects.advice(session, (former, new), most, &last.join("; ")).await?;
+        return Err(DatabasesError::OwnerNotChanged { former: former.to_owned(), obstacle, sql });
+    }
+    // PostgreSQL merges what these two roles were granted into the owner's own rights.
+    revoke_from_owners(session, uid, &database.name, contents, &BTreeSet::from([former, new])).await?;
+    // The second case is that of objects which a superuser has moved.
+    if matches!(obstacle, None | Some(OwnerObstacle::OwnsObjects(_))) {
+        copy_settings(session, database, former).await?;
+    }
+    if obstacle.is_none() {
+        objects.give_to(session, new, contended, &LockWindow::open(session).await?).await?;
+        extend_policies(session, former, new).await?;
+        move_default_privileges(session, former, new).await?;
+        check_moved(session, former, new, &objects, most).await?;
+        record_owner(session, database).await?;
+    }
+    session.batch(WHAT, &give).await?;
+    // A role of another namespace may just have lost the rights that it was allowed to keep.
+    check_grantees(session, uid, &database.name, contents).await?;
+    update_grants(session, uid, &database.name, contents).await.map(drop)
 }
 
 async fn find_obstacle(
@@ -120,7 +140,7 @@ async fn find_obstacle(
     if !OwnedObjects::read(session, new, 0).await?.is_empty() {
         return Ok(Some(OwnerObstacle::OwnsObjects(new.clone())));
     }
-    Ok((objects.len() > most).then_some(OwnerObstacle::TooManyObjects(most)))
+    Ok((objects.locks() > most).then_some(OwnerObstacle::TooManyObjects))
 }
 
 async fn find_security_definer(session: &Session, role: &str) -> Result<Option<String>, SqlError> {

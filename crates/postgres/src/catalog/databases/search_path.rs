@@ -74,7 +74,7 @@ async fn append_once(session: &Session, uid: &str, database: &str) -> Result<(),
 }
 
 /// The path that is set for this database, or else for the whole server. `None` if PostgreSQL's default applies.
-async fn database_path(session: &Session) -> Result<Option<String>, SqlError> {
+pub(super) async fn database_path(session: &Session) -> Result<Option<String>, SqlError> {
     const QUERY: &str = "SELECT coalesce(
         (SELECT substr(setting, strpos(setting, '=') + 1) FROM pg_db_role_setting, unnest(setconfig) AS setting
           WHERE setrole = 0 AND starts_with(setting, 'search_path=')
@@ -86,7 +86,7 @@ async fn database_path(session: &Session) -> Result<Option<String>, SqlError> {
 }
 
 /// The path that is set for the role, which replaces that of the database.
-async fn role_path(session: &Session, role: &str) -> Result<Option<String>, SqlError> {
+pub(super) async fn role_path(session: &Session, role: &str) -> Result<Option<String>, SqlError> {
     const QUERY: &str = "SELECT
         (SELECT substr(setting, strpos(setting, '=') + 1) FROM pg_db_role_setting, unnest(setconfig) AS setting
           WHERE setrole = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name)

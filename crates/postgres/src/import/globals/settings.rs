@@ -12,7 +12,9 @@ use super::{Changes, is_skipped_role, open_postgres};
 use crate::catalog::databases::{DEFAULT_PATH, literals};
 use crate::import::ImportFailure;
 use crate::import::survey::{SourceSetting, Survey, SurveyedDatabase, listed, sql_name};
-use crate::server::quoting::{IdentifierError, quote_identifier, quote_literal, split_names};
+use crate::server::quoting::{
+    IdentifierError, quote_identifier, quote_literal, quote_parameter, split_names,
+};
 use crate::settings::SUPERUSER;
 use crate::{Layout, Session};
 
@@ -143,10 +145,6 @@ async fn is_accepted(session: &Session, statement: &str) -> Result<bool, ImportF
         Err(error) if error.code().is_some_and(is_refusal) => Ok(false),
         Err(error) => Err(error.into()),
     }
-}
-
-fn quote_parameter(name: &str) -> Result<String, IdentifierError> {
-    Ok(name.split('.').map(quote_identifier).collect::<Result<Vec<_>, _>>()?.join("."))
 }
 
 /// For the renamed `postgres`, `"$user"` means another schema than before. If a schema has either name, the role

@@ -1,5 +1,7 @@
 //! Tests edits of a database's owner.
 
+mod bystanders;
+
 use postgres::catalog::databases::{Connect, Difference, OwnerObstacle};
 
 use super::resources::{DatabaseResource, denied, edit_role, make_role, run_as, trusting};
@@ -113,7 +115,7 @@ each_major!(a_refused_owner_changes_nothing_and_the_advised_sql_works, async |la
     inside.sql("DROP FUNCTION public.f").await;
     inside.sql(TOO_MANY_OBJECTS).await;
     inside.sql(&format!("SET LOCAL ROLE old; {TOO_MANY_OBJECTS}")).await;
-    assert!(matches!(refusal("new", None).await.0, OwnerObstacle::TooManyObjects(_)));
+    assert_eq!(refusal("new", None).await.0, OwnerObstacle::TooManyObjects);
     inside
         .sql("SELECT count(lo_unlink(oid)) FROM pg_largeobject_metadata WHERE lomowner = 'old'::regrole")
         .await;
@@ -144,7 +146,7 @@ each_major!(a_locked_table_postpones_the_whole_change_of_owner, async |lab| {
     let busy = one.session_in("shop").await;
     busy.sql("BEGIN; TABLE public.z").await;
     let error = give(&one, &mut shop, "new").await.unwrap_err().to_string();
-    assert!(error.contains("lock timeout"), "{error}");
+    assert!(error.contains("table public.z"), "{error}");
     run_as(&one, "old", "shop", "ALTER TABLE a ADD i int").await.unwrap();
     run_as(&one, "new", "shop", "DELETE FROM a").await.expect("the coming owner keeps its rights");
 
@@ -165,6 +167,8 @@ each_major!(a_table_that_takes_the_name_of_a_listed_one_is_not_handed_over, asyn
     inside.sql("CREATE TABLE public.secret ()").await;
     inside.sql("BEGIN; DROP TABLE public.z; ALTER TABLE public.secret RENAME TO z").await;
     let session = one.session().await;
+    // The move then waits for long enough.
+    session.sql("ALTER DATABASE shop SET deadlock_timeout = '10s'").await;
     let swap = async {
         crate::common::wait_until("the move waits", async || session.get::<bool>(WAITS).await).await;
         inside.sql("COMMIT").await;

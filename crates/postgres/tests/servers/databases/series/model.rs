@@ -44,7 +44,7 @@ impl Refusal {
                 OwnerObstacle::Privileged(_) => Self::PrivilegedOwner,
                 OwnerObstacle::SecurityDefiner(_) => Self::SecurityDefiner,
                 OwnerObstacle::OwnsObjects(_) => Self::OwnerHasObjects,
-                OwnerObstacle::TooManyObjects(_) => return None,
+                OwnerObstacle::TooManyObjects => return None,
             },
             DatabasesError::CannotConnect { .. } => Self::CannotConnect,
             DatabasesError::LostGrant { .. } => Self::LostGrant,
