@@ -11,7 +11,7 @@ mod search_path;
 mod snapshot;
 mod tables;
 
-use super::foreign::ForeignDatabase;
+use super::foreign::{ForeignDatabase, until_snapshot_is_found};
 use super::progress::{DataSize, ImportStep, ProgressReporter};
 use super::schema::SchemaArchive;
 use super::schema::function_grants::ProvidedFunction;
@@ -83,8 +83,11 @@ impl<'a> DatabaseCopy<'a> {
             &inventory,
             &Inventory::of_copy(self.target).await?,
         )?;
-        rows::run_before_schema(&rows::plan_pipes(&self.pg_dump, &self.target.pg_restore(), &tables, &[]))
-            .await?;
+        rows::run_before_schema(
+            &rows::plan_pipes(&self.pg_dump, &self.target.pg_restore(), &tables, &[]),
+            None,
+        )
+        .await?;
         archive.restore_tables().await?;
         archive.restore_indexes(self.jobs()).await?;
         self.views.with_settings(self.target, Box::pin(self.views.try_filling(self.target))).await?;
@@ -111,8 +114,9 @@ impl<'a> DatabaseCopy<'a> {
         let name = Some(self.database.name.as_str());
         reporter.begin(ImportStep::Schema, name);
         self.create_database().await?;
+        let source = self.source.on_one_server().await?;
         let ((archive, copied), inventory) =
-            guard::unless_blocking(&self.source, Box::pin(self.read_source(reporter))).await?;
+            guard::unless_blocking(&source, Box::pin(self.read_source(&source, reporter))).await?;
         reporter.begin(ImportStep::Indexes, name);
         self.views.with_settings(self.target, Box::pin(archive.restore_indexes(self.jobs()))).await?;
         reporter.begin(ImportStep::Analysis, name);
@@ -126,27 +130,34 @@ impl<'a> DatabaseCopy<'a> {
         Ok(copied)
     }
 
-    /// Does all that needs the snapshot.
+    /// Does all that needs the snapshot. `source` must be on one server.
     async fn read_source(
         &self,
+        source: &ForeignDatabase,
         reporter: &ProgressReporter<'_>,
     ) -> Result<((SchemaArchive<'_>, CopiedDatabase), Inventory), ImportFailure> {
-        let locks = snapshot::lock_tables(&self.source, self.plan).await?;
+        let locks = snapshot::lock_tables(source, self.plan).await?;
         // A baseline after the snapshot would hide the writes between the two.
-        let baseline = ChangeBaseline::read(&self.source, &self.database.name, self.plan).await?;
-        let mut snapshot = LockedSnapshot::export(locks, &self.source, self.plan).await?;
-        let pg_dump = self.pg_dump.clone().option("--snapshot", snapshot.id());
+        let baseline = ChangeBaseline::read(source, &self.database.name, self.plan).await?;
+        let mut snapshot = LockedSnapshot::export(locks, source, self.plan).await?;
+        let id = snapshot.id().to_owned();
+        let pg_dump = self.pg_dump.clone().option("--snapshot", &id);
         let large_tables = snapshot.large_tables().await?;
         let pipes = rows::plan_pipes(&pg_dump, &self.target.pg_restore(), snapshot.tables(), &large_tables);
         let copy = Box::pin(async {
             let definitions = pg_dump.clone().arg("--section=pre-data").arg("--section=post-data");
-            let archive = SchemaArchive::dump(definitions, self.target, &self.functions).await?;
+            let dump = || SchemaArchive::dump(definitions.clone(), self.target, &self.functions);
+            let archive = until_snapshot_is_found(&id, dump).await?;
             archive.restore_extensions(&self.database.contents.extension_owners).await?;
-            rows::run_before_schema(&pipes).await?;
+            rows::run_before_schema(&pipes, Some(&id)).await?;
             let skipped_grants = archive.restore_tables().await?;
             reporter.begin(ImportStep::Rows, Some(&self.database.name));
-            let rows =
-                rows::with_progress(rows::run_pipes(pipes, self.jobs()), self.target, self.size, reporter);
+            let rows = rows::with_progress(
+                rows::run_pipes(pipes, &id, self.jobs()),
+                self.target,
+                self.size,
+                reporter,
+            );
             search_path::lend_during(self.source.settings(), self.target, Box::pin(rows)).await?;
             Ok((archive, CopiedDatabase { baseline, skipped_grants }))
         });

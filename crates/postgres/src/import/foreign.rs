@@ -5,6 +5,7 @@
 
 mod psql;
 mod remedies;
+mod same_server;
 mod session;
 
 use std::io;
@@ -12,6 +13,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 pub(super) use remedies::with_remedy;
+pub(super) use same_server::until_snapshot_is_found;
 pub(crate) use session::{ForeignDatabase, ForeignSession, ServerSetting};
 
 use crate::server::quoting::IdentifierError;
@@ -82,6 +84,11 @@ pub enum ForeignError {
          settings of its other clients, so set host and port to the server itself"
     )]
     Pooler,
+    #[error(
+        "host no longer leads to the server on which the copy began. That server has restarted, or has left its \
+         Service. If this recurs, set host to a single server"
+    )]
+    ServerLost,
     /// Does not show the answer, which may contain password hashes.
     #[error("cannot {what} on the source: its answer has an unexpected form")]
     Answer { what: &'static str },

@@ -8,4 +8,5 @@ mod live_source;
 mod obstacles;
 mod rights;
 mod roles;
+mod several_servers;
 mod untrusted_code;

@@ -10,6 +10,7 @@ use super::tables::SourceTable;
 use crate::command::pipe::ProgramPipe;
 use crate::command::program::PgProgram;
 use crate::import::ImportFailure;
+use crate::import::foreign::until_snapshot_is_found;
 use crate::import::progress::{DataSize, ProgressReporter};
 use crate::import::target::{PATIENCE, TargetDatabase};
 use crate::server::session::column;
@@ -51,24 +52,33 @@ pub(super) fn plan_pipes(
     }
 }
 
-pub(super) async fn run_before_schema(pipes: &RowPipes) -> Result<(), ImportFailure> {
-    run_in_turn(Vec::from_iter(pipes.before_schema.clone()), 1).await
+/// `snapshot` is the one that the pipes were planned with.
+pub(super) async fn run_before_schema(pipes: &RowPipes, snapshot: Option<&str>) -> Result<(), ImportFailure> {
+    match (&pipes.before_schema, snapshot) {
+        (None, _) => Ok(()),
+        (Some(pipe), None) => Ok(Box::pin(pipe.run(PATIENCE)).await?),
+        (Some(pipe), Some(snapshot)) => run_in_snapshot(pipe, snapshot).await,
+    }
 }
 
 /// The first failure ends all pipes.
-pub(super) async fn run_pipes(pipes: RowPipes, jobs: usize) -> Result<(), ImportFailure> {
+pub(super) async fn run_pipes(pipes: RowPipes, snapshot: &str, jobs: usize) -> Result<(), ImportFailure> {
     let RowPipes { configuration, large, rest, .. } = pipes;
-    run_in_turn(Vec::from_iter(configuration), 1).await?;
-    let rest = Box::pin(async { Ok(rest.run(PATIENCE).await?) });
-    tokio::try_join!(run_in_turn(large, jobs), rest).map(drop)
+    run_in_turn(Vec::from_iter(configuration), snapshot, 1).await?;
+    tokio::try_join!(run_in_turn(large, snapshot, jobs), run_in_snapshot(&rest, snapshot)).map(drop)
 }
 
-async fn run_in_turn(pipes: Vec<ProgramPipe>, jobs: usize) -> Result<(), ImportFailure> {
+async fn run_in_snapshot(pipe: &ProgramPipe, snapshot: &str) -> Result<(), ImportFailure> {
+    until_snapshot_is_found(snapshot, || Box::pin(async { Ok(pipe.run(PATIENCE).await?) })).await
+}
+
+async fn run_in_turn(pipes: Vec<ProgramPipe>, snapshot: &str, jobs: usize) -> Result<(), ImportFailure> {
     let mut waiting = pipes.into_iter();
     let mut running = JoinSet::new();
     loop {
         for pipe in waiting.by_ref().take(jobs - running.len()) {
-            running.spawn(async move { pipe.run(PATIENCE).await });
+            let snapshot = snapshot.to_owned();
+            running.spawn(async move { run_in_snapshot(&pipe, &snapshot).await });
         }
         let Some(ended) = running.join_next().await else { return Ok(()) };
         ended??;

@@ -8,12 +8,14 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use super::psql::Psql;
+use super::same_server::{MOST_CONNECTIONS, PAUSE};
 use super::{ForeignError, ForeignServer, PINNED};
 use crate::server::quoting::{IdentifierError, quote_literal};
 use crate::steps::{self, StepKind};
 use crate::{Binaries, Major};
 
 const LOG_IN: &str = "log in";
+const IDENTIFY: &str = "identify the server";
 /// libpq tries each address of the host for 15 s.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(50);
 /// Queries read only the catalog. Keepalives detect a lost server much earlier.
@@ -26,6 +28,16 @@ const FACTS: &str = "SELECT pg_catalog.jsonb_build_object(
     'marker', pg_catalog.current_setting('matriarch.has_options', true),
     'settings', ARRAY(SELECT s FROM (SELECT name, setting AS value, source FROM pg_catalog.pg_settings
                                       WHERE pg_catalog.texteq(context, 'user')) s));";
+
+const RUN: &str = "SELECT pg_is_in_recovery() AS is_standby,
+    extract(epoch FROM pg_postmaster_start_time())::text AS started_at";
+
+/// Tells a server from the others behind the same host.
+#[derive(Debug, Clone, Deserialize)]
+struct ServerRun {
+    is_standby: bool,
+    started_at: String,
+}
 
 /// A parameter that any session may change, as the importing role finds it.
 #[derive(Debug, Clone, Deserialize)]
@@ -51,6 +63,8 @@ pub(crate) struct ForeignDatabase {
     conninfo: String,
     version_number: u32,
     facts: ForeignFacts,
+    /// The server that all sessions must reach. `None` if any will do.
+    server: Option<ServerRun>,
 }
 
 impl ForeignDatabase {
@@ -82,10 +96,33 @@ impl ForeignDatabase {
             conninfo: server.conninfo(database, client_encoding, &settings),
             version_number,
             facts,
+            server: None,
         })
     }
 
+    /// This database on the server that answers now.
+    pub(crate) async fn on_one_server(&self) -> Result<Self, ForeignError> {
+        let mut session = self.log_in().await?;
+        let server: ServerRun = session.row(IDENTIFY, RUN, &[]).await?;
+        session.close().await;
+        let facts = ForeignFacts { is_standby: server.is_standby, ..self.facts.clone() };
+        Ok(Self { facts, server: Some(server), ..self.clone() })
+    }
+
     pub(crate) async fn session(&self) -> Result<ForeignSession, ForeignError> {
+        let Some(wanted) = &self.server else { return self.log_in().await };
+        for _ in 0..MOST_CONNECTIONS {
+            let mut session = self.log_in().await?;
+            if session.row::<ServerRun>(IDENTIFY, RUN, &[]).await?.started_at == wanted.started_at {
+                return Ok(session);
+            }
+            session.close().await;
+            tokio::time::sleep(PAUSE).await;
+        }
+        Err(ForeignError::ServerLost)
+    }
+
+    async fn log_in(&self) -> Result<ForeignSession, ForeignError> {
         let mut psql = Psql::start(&self.psql, &self.conninfo)?;
         psql.ask(LOG_IN, "", LOGIN_TIMEOUT).await?;
         Ok(ForeignSession { psql, database: self.clone(), timeout: QUERY_TIMEOUT })
