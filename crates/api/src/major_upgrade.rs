@@ -46,8 +46,8 @@ pub struct MajorUpgrade {
     #[serde(default)]
     pub accept_collation_change: bool,
 
-    /// Roles whose functions and domains may run as the superuser in the upgrade and its check. Needed only if
-    /// other namespaces share the cluster.
+    /// Roles whose functions and domains may run as the superuser in the upgrade and its check. The obstacle
+    /// `UntrustedCode` names the roles that need this.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256), inner(length(min = 1, max = 63)))]
     pub trust_roles: Vec<String>,
@@ -99,7 +99,7 @@ pub struct UpgradeSettings {
     /// `update.major.trustRoles`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub trust_roles: Vec<String>,
-    /// Whether `spec.databaseNamespaces` names another namespace than the cluster's.
+    /// Always true, because agents up to 0.2.0 otherwise look for untrusted code only in shared clusters.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub allows_other_namespaces: bool,
     /// Whether the leader looks for obstacles. False while members are being replaced.

@@ -42,7 +42,7 @@ use crate::settings::{ServerSettings, ServerSettingsError};
 use crate::{Binaries, Layout};
 
 pub use archive::ArchiveDigest;
-pub use conversion::{Conversion, Converted};
+pub use conversion::{Conversion, Converted, inspect_private_server};
 pub use directories::{
     UpgradeMarker, discard, has_leftovers, is_disabled, load_marker, remove_former, remove_marker, revert,
     switch_directories,
@@ -63,7 +63,7 @@ pub struct Converter<'a, P> {
     pub new: &'a P,
     /// The old server's, but with the user's part that the new version will start with.
     pub settings: &'a ServerSettings,
-    /// The trial applies this. In a conversion, whoever starts the old server calls [`CodeTrust::check_private_server`].
+    /// The trial applies this. In a conversion, whoever starts the old server calls [`inspect_private_server`].
     pub trust: CodeTrust,
 }
 

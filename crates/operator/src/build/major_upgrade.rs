@@ -70,10 +70,8 @@ pub(super) fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster, mem
         let report = observed.cluster.status.as_ref().and_then(|status| status.upgrade_report.as_ref());
         let report = report.filter(|it| may_begin && it.digest == plan.digest && it.obstacles.is_empty());
         let consent = report.and_then(|report| report.request.clone());
-        let allows_other_namespaces =
-            cluster.spec.database_namespaces.iter().any(|it| *it != cluster.namespace);
         UpgradeSettings {
-            allows_other_namespaces,
+            allows_other_namespaces: true,
             check,
             may_begin,
             consent,

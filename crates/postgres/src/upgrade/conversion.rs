@@ -1,5 +1,7 @@
 //! Converts the stopped leader's data with `pg_upgrade --link`, and packs the result for its standbys.
 
+pub(super) mod all_roles;
+
 use std::fs::{self, File};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::time::Duration;
@@ -13,11 +15,13 @@ use super::relations::FileStamps;
 use super::suspect_indexes::FormerVersion;
 use super::unicode::UnicodeRelations;
 use super::{
-    ArchiveDigest, Converter, Invocation, NewPrograms, PreparedDirectory, UpgradeError, UpgradeMarker,
+    ArchiveDigest, CodeTrust, Converter, Invocation, NewPrograms, PreparedDirectory, UpgradeError,
+    UpgradeMarker,
 };
 use crate::command::controldata::{ClusterState, ControlData};
 use crate::files::durable::DurableError;
 use crate::{Layout, settings};
+use all_roles::save_settings;
 
 /// A converted directory that is not durable yet. Files that the caller adds to it now reach all members.
 #[derive(Debug)]
@@ -53,7 +57,11 @@ impl<P: NewPrograms> Converter<'_, P> {
         let at_stop = exclusively(self.layout, stamp_old_files).await?;
         self.configure_directory().await?;
         let pg_upgrade = self.pg_upgrade(&private_socket(self.layout));
-        if let Err(error) = self.run_program(Invocation { may_start_old_server: true, ..pg_upgrade }).await {
+        let programs = async {
+            self.run_program(Invocation { may_start_old_server: true, ..pg_upgrade }).await?;
+            self.add_settings_to_converted().await
+        };
+        if let Err(error) = Box::pin(programs).await {
             self.end_programs().await?;
             return Err(error);
         }
@@ -77,6 +85,14 @@ impl<P: NewPrograms> Converter<'_, P> {
         };
         Ok(Conversion { origin: ArchiveOrigin { marker, stop }, at_stop, control })
     }
+}
+
+/// Repeats parts of the trial on the old server that `pg_upgrade` has started, in which no client can change
+/// anything any more.
+pub async fn inspect_private_server(layout: &Layout, trust: &CodeTrust) -> Result<(), UpgradeError> {
+    let server = private_socket(layout);
+    trust.check_all_databases(&server).await?;
+    save_settings(&server).await
 }
 
 impl Conversion {

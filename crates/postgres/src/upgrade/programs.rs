@@ -143,6 +143,17 @@ impl<P: NewPrograms> Converter<'_, P> {
             .option("--new-options", private_options(self.new.major()))
     }
 
+    /// A server of the new version on the private socket, much as `pg_upgrade` starts it.
+    pub(super) fn private_server(&self) -> Invocation {
+        let private = private_socket(self.layout);
+        self.program("postgres")
+            .path("-D", &self.layout.upgrade_data())
+            .path("-k", private.socket_directory())
+            .option("-p", private.port())
+            .flags("-b -c listen_addresses= -c fsync=off -c full_page_writes=off -c synchronous_commit=off")
+            .flags(&private_options(self.new.major()))
+    }
+
     /// Runs a program for as long as its logs grow.
     pub(super) async fn run_program(&self, invocation: Invocation) -> Result<(), UpgradeError> {
         let (program, output) = (invocation.program.clone(), invocation.output.clone());

@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::conversion::all_roles::save_settings;
 use super::directories::{exclusively, start_afresh};
 use super::new_directory::TIMEOUT;
 use super::obstacles::{self, list_databases, unless_dropped};
-use super::programs::{private_options, private_socket};
+use super::programs::private_socket;
 use super::unicode::{self, UnicodeRelations};
 use super::untrusted_code::SharedSnapshot;
 use super::{Converter, DataObstacle, NewPrograms, PoolParameters, UpgradeError, excerpts, suspect_indexes};
@@ -91,6 +92,7 @@ impl<P: NewPrograms> Converter<'_, P> {
         }
         if trial.obstacles.is_empty() {
             self.create_directory(&old).await?;
+            save_settings(self.layout).await?;
             let system_identifier = self.read_new_control().await?.system_identifier;
             trial.prepared = Some(PreparedDirectory { system_identifier, collations });
         }
@@ -145,13 +147,7 @@ impl<P: NewPrograms> Converter<'_, P> {
         }
 
         let private = private_socket(self.layout);
-        let postgres = self
-            .program("postgres")
-            .path("-D", &self.layout.upgrade_data())
-            .path("-k", private.socket_directory())
-            .option("-p", private.port())
-            .flags("-b -c listen_addresses= -c fsync=off -c full_page_writes=off -c synchronous_commit=off")
-            .flags(&private_options(self.new.major()));
+        let postgres = self.private_server();
         let log = postgres.output.clone();
         let mut server = Box::pin(self.new.run(postgres));
         let restore = async {
@@ -190,28 +186,22 @@ impl<P: NewPrograms> Converter<'_, P> {
         if !trial.passes(self.restore_roles().await, roles)? {
             return Ok(false);
         }
-        let (known, is_trust_limited) = (trial.obstacles.len(), self.trust.is_limited(self.layout).await?);
+        let known = trial.obstacles.len();
         for name in list_databases(self.layout).await? {
-            let restored = Box::pin(self.try_database(&name, is_trust_limited)).await;
+            let restored = Box::pin(self.try_database(&name)).await;
             if !matches!(restored, Ok(None)) && !list_databases(self.layout).await?.contains(&name) {
                 continue;
             }
             trial.obstacles.extend(restored?);
         }
+        save_settings(self.layout).await?;
+        let settings = |why| DataObstacle::Restore { what: "a setting of ALTER ROLE ALL".to_owned(), why };
+        trial.passes(self.restore_settings().await, settings)?;
         Ok(trial.obstacles.len() == known)
     }
 
-    async fn try_database(
-        &self,
-        name: &str,
-        is_trust_limited: bool,
-    ) -> Result<Option<DataObstacle>, UpgradeError> {
-        let dumped = if is_trust_limited {
-            self.dump_if_trusted(name).await
-        } else {
-            self.dump_database(name, None).await
-        };
-        match dumped {
+    async fn try_database(&self, name: &str) -> Result<Option<DataObstacle>, UpgradeError> {
+        match self.dump_if_trusted(name).await {
             Err(UpgradeError::UntrustedCode(code)) => return Ok(Some(DataObstacle::UntrustedCode(code))),
             Err(UpgradeError::Failed { excerpt, .. }) => {
                 return obstacles::of_failed_dump(self.layout, name, excerpt).await.map(Some);
@@ -232,7 +222,7 @@ impl<P: NewPrograms> Converter<'_, P> {
             if let Some(code) = self.trust.find_untrusted(&snapshot.session, name).await? {
                 return Err(UpgradeError::UntrustedCode(code));
             }
-            let dumped = self.dump_database(name, Some(&snapshot.name)).await;
+            let dumped = self.dump_database(name, &snapshot.name).await;
             if !snapshot.has_altered_schemas().await? {
                 return dumped;
             }
@@ -255,9 +245,9 @@ impl<P: NewPrograms> Converter<'_, P> {
         self.run_program(restore).await
     }
 
-    async fn dump_database(&self, name: &str, snapshot: Option<&str>) -> Result<(), UpgradeError> {
+    async fn dump_database(&self, name: &str, snapshot: &str) -> Result<(), UpgradeError> {
         let major = self.new.major();
-        let mut dump = self
+        let dump = self
             .program("pg_dump")
             .connected_to(self.layout)
             .database(name)
@@ -267,8 +257,8 @@ impl<P: NewPrograms> Converter<'_, P> {
                 "--schema-only"
             })
             .flags("--binary-upgrade --quote-all-identifiers --no-tablespaces --lock-wait-timeout=10000")
-            .flags("--verbose --no-sync --format=custom --file=database.dump");
-        dump.args.extend(snapshot.map(|name| format!("--snapshot={name}")));
+            .flags("--verbose --no-sync --format=custom --file=database.dump")
+            .option("--snapshot", snapshot);
         self.run_program(dump).await
     }
 
@@ -296,7 +286,7 @@ pub(super) async fn survey(server: &Layout) -> Result<CollationSurvey, UpgradeEr
 }
 
 /// A server that rejects its `pg_hba.conf` listens for a moment, so no error is final before the deadline.
-async fn wait_for_start(server: &Layout) -> Result<(), ConnectError> {
+pub(super) async fn wait_for_start(server: &Layout) -> Result<(), ConnectError> {
     let deadline = Deadline::after(TIMEOUT);
     loop {
         match Session::open(server, TIMEOUT).await {

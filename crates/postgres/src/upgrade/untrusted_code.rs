@@ -1,14 +1,10 @@
-//! Finds the code of teams that a restore of the definitions could run as superuser (decision 108).
+//! Finds the code of ordinary roles that a restore of the definitions could run as superuser (decision 108).
 
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use super::UpgradeError;
 use super::new_directory::TIMEOUT;
-use super::obstacles::{list_databases, name_some, texts};
-use super::programs::private_socket;
-use crate::catalog::databases::REGISTRY_ROLE;
+use super::obstacles::{list_databases, name_some};
 use crate::server::session::{SqlError, column};
 use crate::{Layout, Session};
 
@@ -31,11 +27,9 @@ const UNTRUSTED: &str = "
     SELECT rolname::text, coalesce(pg_describe_object(catalog, object, 0), 'a dropped object')
     FROM code JOIN pg_authid a ON a.oid = owner WHERE NOT rolsuper AND rolname::text <> ALL ($1) ORDER BY 2";
 
-/// Whose code may run as superuser. That is everybody's, unless other namespaces share the cluster.
+/// The roles whose code may run as superuser, although they are no superusers.
 #[derive(Debug, Clone, Default)]
 pub struct CodeTrust {
-    pub cluster_namespace: String,
-    pub allows_other_namespaces: bool,
     pub roles: Vec<String>,
 }
 
@@ -53,31 +47,14 @@ pub struct UntrustedCode {
 }
 
 impl CodeTrust {
-    /// Searches the old server that `pg_upgrade` has started, in which no client can add code any more.
-    pub async fn check_private_server(&self, layout: &Layout) -> Result<(), UpgradeError> {
-        let server = private_socket(layout);
-        if !self.is_limited(&server).await? {
-            return Ok(());
-        }
-        for database in list_databases(&server).await? {
-            let session = Session::open_database(&server, &database, TIMEOUT).await?;
+    pub(super) async fn check_all_databases(&self, server: &Layout) -> Result<(), UpgradeError> {
+        for database in list_databases(server).await? {
+            let session = Session::open_database(server, &database, TIMEOUT).await?;
             if let Some(code) = self.find_untrusted(&session, &database).await? {
                 return Err(UpgradeError::UntrustedCode(code));
             }
         }
         Ok(())
-    }
-
-    /// A namespace that is no longer allowed keeps its roles.
-    pub(super) async fn is_limited(&self, server: &Layout) -> Result<bool, UpgradeError> {
-        const REGISTRY: &str = "SELECT description FROM pg_shdescription JOIN pg_authid a
-            ON (objoid, classoid) = (a.oid, a.tableoid) WHERE rolname = $1::text::name";
-        if self.allows_other_namespaces {
-            return Ok(true);
-        }
-        let session = Session::open(server, TIMEOUT).await?;
-        let registry = texts(&session, "read the registered namespaces", REGISTRY, &[&REGISTRY_ROLE]).await?;
-        Ok(registry.iter().any(|text| !has_only_namespace(text, &self.cluster_namespace)))
     }
 
     pub(super) async fn find_untrusted(
@@ -94,12 +71,6 @@ impl CodeTrust {
         let owners = owners.into_iter().collect();
         Ok((!objects.is_empty()).then(|| UntrustedCode { database: database.to_owned(), owners, objects }))
     }
-}
-
-/// Unlike for the ownership of objects, a registry from another cluster's dump counts too.
-fn has_only_namespace(registry: &str, namespace: &str) -> bool {
-    let registry: Value = serde_json::from_str(registry).unwrap_or_default();
-    registry["objects"].as_object().is_some_and(|all| all.values().all(|it| it["namespace"] == namespace))
 }
 
 /// A transaction whose snapshot `pg_dump` takes over, so that it dumps what has been searched.
@@ -126,19 +97,5 @@ impl SharedSnapshot {
         let before: String = self.session.value(WHAT, BEFORE, &[]).await?;
         self.session.batch(WHAT, "COMMIT").await?;
         self.session.value(WHAT, ALTERED, &[&before]).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_unknown_namespace_counts_as_another() {
-        assert!(has_only_namespace(r#"{"objects": {"uid": {"namespace": "shop"}}}"#, "shop"));
-        let two_teams = include_str!("../../../../tests/released/v2/databases/two-teams/registry.json");
-        for registry in [two_teams, r#"{"objects": {"uid": {}}}"#, "damaged"] {
-            assert!(!has_only_namespace(registry, "shop"), "{registry}");
-        }
     }
 }

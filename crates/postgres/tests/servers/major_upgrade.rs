@@ -52,6 +52,26 @@ const SCHEMA: &str = r#"
     CREATE UNLOGGED TABLE cache (id serial PRIMARY KEY, value text);
     INSERT INTO cache (value) VALUES ('lost');
     SELECT lo_from_bytea(7, 'large')"#;
+/// Needs no `trustRoles`.
+const ORDINARY_APPLICATION: &str = "
+    CREATE ROLE shop; CREATE SCHEMA shop AUTHORIZATION shop;
+    DO $$BEGIN EXECUTE format('GRANT CREATE ON DATABASE %I TO shop', current_database()); END$$;
+    SET ROLE shop; SET search_path = shop, public;
+    CREATE EXTENSION pg_trgm; CREATE TYPE state AS ENUM ('new'); CREATE DOMAIN mail AS citext CHECK (VALUE ~ '@');
+    CREATE TABLE orders (id uuid PRIMARY KEY DEFAULT gen_random_uuid(), n serial, who mail, state state, note text,
+        at timestamptz DEFAULT now() CHECK (at <= now()), price numeric CHECK (price > 0),
+        words tsvector GENERATED ALWAYS AS (to_tsvector('simple', note)) STORED);
+    CREATE INDEX ON orders USING gin (lower(note) gin_trgm_ops) WHERE state = 'new';
+    CREATE FUNCTION touch() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN NEW.at = now(); RETURN NEW; END';
+    CREATE TRIGGER touch BEFORE UPDATE ON orders FOR EACH ROW EXECUTE FUNCTION touch();
+    CREATE FUNCTION total() RETURNS numeric STABLE SECURITY DEFINER RETURN (SELECT sum(price) FROM orders);
+    CREATE VIEW totals AS SELECT total(); CREATE POLICY own ON orders USING (total() > 0);
+    RESET ROLE; SET search_path = public";
+const FOR_ALL_ROLES: &str = r#"
+    ALTER ROLE ALL SET TimeZone = 'Asia/Tokyo'; ALTER ROLE ALL SET search_path = "$user", "a, b";
+    ALTER ROLE ALL SET app.key = E'it''s=\\ :x \n ä'; ALTER ROLE ALL SET default_transaction_read_only = on"#;
+const SETTINGS_OF_ALL: &str =
+    "SELECT concat((SELECT setconfig FROM pg_db_role_setting WHERE setrole = 0 AND setdatabase = 0))";
 const CONTENT: &str = r#"SELECT concat_ws(' ', (SELECT count(*) FROM public."t;"), (TABLE public.touched),
     convert_from(lo_get(7), 'UTF8'), (SELECT value FROM public.cache))"#;
 
@@ -64,6 +84,9 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     }
     let session = one.session_in(DATABASE).await;
     session.sql(SCHEMA).await;
+    session.sql(ORDINARY_APPLICATION).await;
+    one.sql(FOR_ALL_ROLES).await;
+    let for_all_roles: String = session.get(SETTINGS_OF_ALL).await;
     let touched: String = session.get("SELECT pg_relation_filepath('touched')").await;
     let untouched: String = session.get(r#"SELECT pg_relation_filepath('"t;"')"#).await;
 
@@ -104,6 +127,7 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     let session = two.session_in(DATABASE).await;
     session.sql("INSERT INTO public.cache (value) VALUES ('new')").await;
     assert_eq!(session.get::<String>(CONTENT).await, "1000 1 large new");
+    assert_eq!(session.get::<String>(SETTINGS_OF_ALL).await, for_all_roles);
     let finished = upgrade::finish(&two.layout).await.unwrap();
     assert!(matches!(&finished.outdated_extensions[..], [it] if it.contains("citext (1.4")), "{finished:?}");
     assert!(finished.unanalysed.is_empty(), "{finished:?}");
@@ -236,6 +260,16 @@ each_major!(a_trial_lists_all_obstacles, async |lab| {
     );
 });
 
+each_major!(a_trial_names_a_setting_of_all_roles_that_the_new_version_refuses, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    one.sql("ALTER ROLE ALL SET app.key = 'secret'; UPDATE pg_db_role_setting SET setconfig = setconfig || '{removed=1}' WHERE setrole = 0")
+        .await;
+    let trial = converter(&one).trial(&[]).await.unwrap();
+    let [obstacle @ DataObstacle::Restore { .. }] = &trial.obstacles[..] else { panic!("{trial:?}") };
+    let message = obstacle.to_string();
+    assert!(message.contains("ALTER ROLE ALL") && message.contains("removed") && !message.contains("secret"));
+});
+
 each_major!(a_trial_names_a_locked_table, async |lab| {
     const CANCEL: &str = "SELECT count(pg_cancel_backend(pid)) > 0 FROM pg_stat_activity
         WHERE application_name = 'pg_dump' AND pg_blocking_pids(pid) <> '{}'";
@@ -282,11 +316,6 @@ const CODE_OF_A_TEAM: &str = "
 each_major!(a_trial_runs_the_code_of_a_team_only_if_that_is_trusted, async |lab| {
     let one = PgMember::primary(&lab, 1).await;
     one.sql(CODE_OF_A_TEAM).await;
-    one.sql(
-        r#"CREATE ROLE matriarch_resources;
-           COMMENT ON ROLE matriarch_resources IS '{"objects": {"uid": {"namespace": "other"}}}'"#,
-    )
-    .await;
     let mut programs = converter(&one);
     let trial = programs.trial(&[]).await.unwrap();
     let [DataObstacle::UntrustedCode(code)] = &trial.obstacles[..] else { panic!("{trial:?}") };
@@ -335,7 +364,7 @@ each_major!(a_trial_restores_only_what_it_has_searched, async |lab| {
     const RENAME: &str = "ALTER SCHEMA public RENAME TO other; ALTER SCHEMA other RENAME TO public";
     let one = PgMember::primary(&lab, 1).await;
     let new = BeforeDump(&lab, one.session().await, vec![RENAME, CODE_OF_A_TEAM].into());
-    let trust = CodeTrust { allows_other_namespaces: true, ..CodeTrust::default() };
+    let trust = CodeTrust::default();
     let programs =
         Converter { layout: &one.layout, old: &lab.binaries, new: &new, settings: &one.settings, trust };
     assert_eq!(programs.trial(&[]).await.unwrap().obstacles, []);

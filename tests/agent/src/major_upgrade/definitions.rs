@@ -39,14 +39,14 @@ pub(super) async fn unicode_and_statistics(upgrading: &UpgradingCluster) -> Resu
     Ok(())
 }
 
-/// A team creates its function after the last trial.
+/// A role creates its function after the last trial. In the next attempt, a setting of all roles comes as late.
 pub(super) async fn late_untrusted_code(upgrading: &UpgradingCluster) -> Result<()> {
     const FUNCTION: &str = "
         CREATE ROLE team;
         CREATE FUNCTION public.late() RETURNS int IMMUTABLE RETURN 1;
         ALTER FUNCTION public.late OWNER TO team";
     let begun = faults::BEGIN.hold(upgrading, upgrading.leader()?);
-    upgrading.request(&json!({"allowsOtherNamespaces": true}));
+    upgrading.request(&json!({}));
     let held = upgrading.wait_for("the attempt begins", || begun.try_recv().ok()).await?;
     upgrading.execute(FUNCTION).await?;
     drop(held);
@@ -54,8 +54,16 @@ pub(super) async fn late_untrusted_code(upgrading: &UpgradingCluster) -> Result<
     let failure = upgrading.wait_for("the failure is reported", || upgrading.report()?.failure).await?;
     ensure!(failure.contains("public.late()"), "{failure}");
 
+    let begun = faults::BEGIN.hold(upgrading, upgrading.leader()?);
     upgrading.request(&json!({"trustRoles": ["team"]}));
-    upgrading.verify_on_new_version().await
+    let held = upgrading.wait_for("the attempt begins", || begun.try_recv().ok()).await?;
+    upgrading.execute("ALTER ROLE ALL SET app.region = 'late'").await?;
+    drop(held);
+    upgrading.verify_on_new_version().await?;
+    let query = "SELECT current_setting('app.region')";
+    let value: String = session(upgrading.leader()?).await?.value("read a parameter", query, &[]).await?;
+    ensure!(value == "late", "app.region is {value}");
+    Ok(())
 }
 
 /// One edit asks for the upgrade, and replaces a parameter that only the old version accepts.

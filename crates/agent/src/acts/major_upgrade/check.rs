@@ -187,11 +187,7 @@ pub(super) fn server_settings(context: &Context) -> anyhow::Result<ServerSetting
 pub(super) fn code_trust(context: &Context) -> anyhow::Result<CodeTrust> {
     let settings = context.settings()?;
     let wanted = settings.upgrade.as_ref().context("the upgrade was cancelled")?;
-    Ok(CodeTrust {
-        cluster_namespace: settings.cluster.namespace.clone(),
-        allows_other_namespaces: wanted.allows_other_namespaces,
-        roles: wanted.trust_roles.clone(),
-    })
+    Ok(CodeTrust { roles: wanted.trust_roles.clone() })
 }
 
 /// Returns whether there is no obstacle. `is_new` means that the trial has not been reported before.

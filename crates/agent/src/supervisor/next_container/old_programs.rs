@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use postgres::command::program::PgProgram;
-use postgres::upgrade::CodeTrust;
+use postgres::upgrade::{CodeTrust, inspect_private_server};
 use postgres::{Binaries, Layout};
 use tokio::net::UnixListener;
 
@@ -70,7 +70,7 @@ impl OldPrograms {
         let output: ForwardedOutput = self.execute(&call).await.map_err(|error| format!("{error:#}"));
         if self.server.is_some() && !was_running {
             // `pg_upgrade` waits for this answer, so it has dumped nothing yet.
-            let searched = Box::pin(self.image.trust.check_private_server(&self.image.layout)).await;
+            let searched = Box::pin(inspect_private_server(&self.image.layout, &self.image.trust)).await;
             searched.map_err(|error| NextError::Refused(Box::new(error)))?;
         }
         forwarder.send(&output).await.map_err(NextError::Unreachable)

@@ -431,13 +431,11 @@ fn trusted_roles_reach_the_leader_and_bring_a_new_check() {
     let mut it = Model::prepared(&json!([]));
     let before = it.settle().settings.upgrade.unwrap();
     let mut edit = request();
-    (edit["update"]["major"]["trustRoles"], edit["databaseNamespaces"]) = (json!(["app"]), json!(["team"]));
+    edit["update"]["major"]["trustRoles"] = json!(["app"]);
     it.edit(&edit);
     let after = it.settle().settings.upgrade.unwrap();
     assert_eq!(after.trust_roles, ["app"]);
-    assert!(
-        after.allows_other_namespaces && !before.allows_other_namespaces && after.digest != before.digest
-    );
+    assert!(before.allows_other_namespaces && after.digest != before.digest);
 }
 
 #[test]
