@@ -14,6 +14,7 @@ mod pooled_rights;
 mod protocol;
 mod raw_client;
 mod reads;
+mod secret_uris;
 mod stale_sessions;
 mod subscriber;
 mod switchover;
@@ -50,6 +51,7 @@ const TESTS: &[(&str, Test)] = &[
     ("switchover", |it| Box::pin(switchover::short_transactions_see_no_error(it))),
     ("port-and-slices", |it| Box::pin(agent_port::port_and_slices_follow_the_proxies(it))),
     ("logins", |it| Box::pin(logins::the_clients_address_is_judged(it))),
+    ("secret-uris", |it| Box::pin(secret_uris::libpq_authenticates_the_server(it))),
     ("reads", |it| Box::pin(reads::sessions_follow_the_list_of_readers(it))),
     ("reads-switchover", |it| Box::pin(reads::readers_leave_the_successor_without_an_error(it))),
     ("protocol", |it| Box::pin(protocol::the_proxy_speaks_like_postgresql(it))),

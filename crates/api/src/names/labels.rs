@@ -50,6 +50,11 @@ pub const ROTATE_PASSWORD: &str = "matriarch.dev/rotate-password";
 /// Annotation on the Secret of a PostgresRole: a digest of `spec.secretTemplate`. It shows that an entry was
 /// removed from the template, which the Secret's other annotations and labels cannot show.
 pub const SECRET_TEMPLATE: &str = "matriarch.dev/secret-template";
+/// Annotation on the Secret of a login. While it is `true` and the cluster has no `hba` lines, the URIs for libpq and
+/// pgjdbc require channel binding. New Secrets get it, and you may set or remove it.
+pub const CHANNEL_BINDING: &str = "matriarch.dev/channel-binding";
+/// Annotation on the Secret `<cluster>-app`: the accepted spec has `hba` lines. The Secrets of PostgresRoles follow it.
+pub const HAS_HBA_LINES: &str = "matriarch.dev/has-hba-lines";
 
 /// Label on EndpointSlices: the name of their Service.
 pub const SLICE_SERVICE: &str = "kubernetes.io/service-name";

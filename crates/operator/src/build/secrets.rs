@@ -7,8 +7,9 @@
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
-use api::names::{self, ports};
+use api::names::{self, labels, ports};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
+use kube::ResourceExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::metadata;
@@ -115,6 +116,13 @@ fn is_generated_key(key: &str) -> bool {
 /// Encrypts without verifying the server. To verify it, a program must load the cluster's own CA, `ca.crt`.
 const SSL_MODE: &str = "require";
 
+/// Whether the URIs of this Secret should authenticate the server. Those that were made without channel binding stay
+/// as they are, because applications may reach the server through a sidecar or a pooler.
+fn wants_channel_binding(there: Option<&Secret>) -> bool {
+    let Some(there) = there.filter(|there| text(there, "jdbc-uri").is_some()) else { return true };
+    there.annotations().get(labels::CHANNEL_BINDING).is_some_and(|value| value == "true")
+}
+
 pub fn app(
     cluster: &ValidatedCluster,
     there: Option<&Secret>,
@@ -150,9 +158,14 @@ pub fn app(
         proxy_read: proxy.map(|proxy| Destination::proxy(proxy_read, proxy)),
         read: Some(Destination::direct(read)),
         authority: authority.to_owned(),
+        binds_channel: cluster.spec.postgres.hba.is_empty(),
     };
     let login = Login { user: &init.owner, password, database: &init.database };
-    let mut secret = opaque(cluster, names::app_secret(&cluster.name), there, login.entries(&address));
+    let mut secret = opaque(cluster, names::app_secret(&cluster.name), there, BTreeMap::new());
+    login.add_to(&mut secret, &address, there);
+    if !address.binds_channel {
+        secret.annotations_mut().insert(labels::HAS_HBA_LINES.to_owned(), "true".to_owned());
+    }
     if let Some(wanted) = &cluster.spec.app_secret_template {
         template::add_to(&mut secret, wanted, there);
     }
@@ -199,6 +212,8 @@ pub struct ClusterAddress {
     /// The Services of the reporting pools, by the prefix of their keys.
     reporting: BTreeMap<String, Destination>,
     authority: String,
+    /// Whether URIs require channel binding, which only SCRAM offers. An `hba` line may choose another method.
+    binds_channel: bool,
 }
 
 impl ClusterAddress {
@@ -209,13 +224,24 @@ impl ClusterAddress {
             Some((prefix, Destination::direct(host)))
         };
         let reporting = spec.pools.iter().map(|pool| pool_prefix(&pool.name)).filter_map(at_pool).collect();
+        // The operator may have refused the edit that removes the lines.
+        let binds_channel =
+            spec.postgres.hba.is_empty() && !app.annotations().contains_key(labels::HAS_HBA_LINES);
         let spec = spec.proxy.clone().unwrap_or_default();
         let proxy = text(app, PROXY_HOST).map(|host| Destination::proxy(host, &spec));
         let proxy_read = text(app, PROXY_READ_HOST).map(|host| Destination::proxy(host, &spec));
         let direct = Destination::direct(text(app, "host")?);
         let ordinary = proxy.clone().filter(|_| names_proxy(app)).unwrap_or(direct);
         let read = text(app, READ_HOST).map(Destination::direct);
-        Some(Self { ordinary, proxy, proxy_read, read, reporting, authority: text(app, "ca.crt")? })
+        Some(Self {
+            ordinary,
+            proxy,
+            proxy_read,
+            read,
+            reporting,
+            authority: text(app, "ca.crt")?,
+            binds_channel,
+        })
     }
 
     /// The address whose ordinary keys name the primary's Service, even with `proxy.default`.
@@ -251,6 +277,16 @@ pub struct Login<'a> {
 }
 
 impl Login<'_> {
+    /// Adds [`Self::entries`] to `secret`, which replaces `there`.
+    pub fn add_to(self, secret: &mut Secret, address: &ClusterAddress, there: Option<&Secret>) {
+        let is_wanted = wants_channel_binding(there);
+        if is_wanted {
+            secret.annotations_mut().insert(labels::CHANNEL_BINDING.to_owned(), "true".to_owned());
+        }
+        let address = ClusterAddress { binds_channel: is_wanted && address.binds_channel, ..address.clone() };
+        secret.data.get_or_insert_default().extend(self.entries(&address));
+    }
+
     /// Returns the entries of this login's Secret: URIs for common drivers, the keys of the Service Binding
     /// specification, and libpq's environment variables.
     ///
@@ -258,9 +294,10 @@ impl Login<'_> {
     /// server, and the server then refuses the connection.
     pub fn entries(self, address: &ClusterAddress) -> BTreeMap<String, ByteString> {
         let Login { user, password, database } = self;
-        let ClusterAddress { ordinary, proxy, proxy_read, read, reporting, authority } = address;
+        let ClusterAddress { ordinary, proxy, proxy_read, read, reporting, authority, binds_channel } =
+            address;
         let port = ports::POSTGRES.to_string();
-        let [host, uri, libpq_uri, jdbc_uri] = self.host_and_uris(ordinary);
+        let [host, uri, libpq_uri, jdbc_uri] = self.host_and_uris(ordinary, *binds_channel);
         let connect_timeout = (ENVIRONMENT_CONNECT_TIMEOUT + ordinary.hold_seconds).to_string();
         let data = [
             ("type", "postgresql"),
@@ -293,20 +330,29 @@ impl Login<'_> {
         let others = others.into_iter().filter_map(|(prefix, at)| Some((prefix, at.as_ref()?)));
         for (prefix, destination) in others.chain(at_pools) {
             let keys = KEY_ENDINGS.map(|ending| format!("{prefix}{ending}"));
-            entries.extend(bytes(keys.iter().map(String::as_str).zip(self.host_and_uris(destination))));
+            let values = self.host_and_uris(destination, *binds_channel);
+            entries.extend(bytes(keys.iter().map(String::as_str).zip(values)));
         }
         entries
     }
 
     /// The host, and the URIs for most drivers, for libpq and for pgjdbc.
-    fn host_and_uris(self, Destination { host, hold_seconds }: &Destination) -> [String; 4] {
+    fn host_and_uris(
+        self,
+        Destination { host, hold_seconds }: &Destination,
+        binds_channel: bool,
+    ) -> [String; 4] {
         let [user, secret, database] = [self.user, self.password, self.database].map(percent_encode);
         let port = ports::POSTGRES;
         let uri = format!("postgresql://{user}:{secret}@{host}:{port}/{database}?sslmode={SSL_MODE}");
-        let libpq_uri =
-            format!("{uri}&connect_timeout={}&{LIBPQ_TIMEOUTS}", LIBPQ_CONNECT_TIMEOUT + hold_seconds);
+        let (libpq_binding, jdbc_binding) =
+            if binds_channel { ("&channel_binding=require", "&channelBinding=require") } else { ("", "") };
+        let libpq_uri = format!(
+            "{uri}{libpq_binding}&connect_timeout={}&{LIBPQ_TIMEOUTS}",
+            LIBPQ_CONNECT_TIMEOUT + hold_seconds
+        );
         let jdbc_uri = format!(
-            "jdbc:postgresql://{host}:{port}/{database}?user={user}&password={secret}&sslmode={SSL_MODE}&{JDBC_TIMEOUTS}"
+            "jdbc:postgresql://{host}:{port}/{database}?user={user}&password={secret}&sslmode={SSL_MODE}{jdbc_binding}&{JDBC_TIMEOUTS}"
         );
         [host.clone(), uri, libpq_uri, jdbc_uri]
     }

@@ -122,10 +122,10 @@ pub(super) fn build_secret(
     // a new password and set it, overwriting any password that a user has set with SQL.
     let verifier = there.and_then(verifier_of).filter(|kept| kept.accepts(password) == Some(true));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(password)).as_str().to_owned();
-    let mut data = login.entries(address);
-    data.insert(VERIFIER.to_owned(), ByteString(verifier.clone().into_bytes()));
+    let data = BTreeMap::from([(VERIFIER.to_owned(), ByteString(verifier.clone().into_bytes()))]);
     let mut secret =
         Secret { metadata, type_: Some("Opaque".to_owned()), data: Some(data), ..Secret::default() };
+    login.add_to(&mut secret, address, there);
     if let Some(wanted) = &role.spec.secret_template {
         template::add_to(&mut secret, wanted, there);
     }

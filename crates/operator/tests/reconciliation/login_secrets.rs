@@ -3,8 +3,10 @@
 mod own_passwords;
 mod templates;
 
+use api::names::labels;
 use jiff::Timestamp;
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::Condition};
+use kube::ResourceExt as _;
 use operator::{
     build::{
         self, certificates,
@@ -55,6 +57,60 @@ fn names_are_percent_encoded_in_every_uri() {
             assert!(value.starts_with(start), "{value}");
         }
     }
+}
+
+/// The keys that require channel binding.
+fn bound_keys(secret: &Secret) -> Vec<&str> {
+    let is_bound = |key: &&str| {
+        let parameter =
+            if key.contains("jdbc") { "&channelBinding=require" } else { "&channel_binding=require" };
+        text(secret, key).unwrap().contains(parameter)
+    };
+    secret.data.iter().flatten().map(|(key, _)| key.as_str()).filter(is_bound).collect()
+}
+
+#[test]
+fn new_secrets_require_channel_binding_while_there_are_no_hba_lines() {
+    let plain = accepted("  proxy: {}");
+    let with_lines = accepted("  proxy: {}\n  postgres: {hba: [hostssl all all all cert]}");
+    let app = |cluster, there: Option<&Secret>| secrets::app(cluster, there, "password", "CA", None);
+    let of_role = |app: &Secret, there: Option<&Secret>| {
+        let (address, mut secret) = (ClusterAddress::from_app_secret(app, &plain.spec), Secret::default());
+        Login { user: "a", password: "b", database: "c" }.add_to(&mut secret, &address.unwrap(), there);
+        secret
+    };
+    let new = app(&plain, None);
+    let all = [
+        "jdbc-uri",
+        "jdbc-url",
+        "libpq-uri",
+        "proxy-jdbc-uri",
+        "proxy-libpq-uri",
+        "proxy-read-jdbc-uri",
+        "proxy-read-libpq-uri",
+        "read-jdbc-uri",
+        "read-libpq-uri",
+    ];
+    let only_password =
+        Secret { data: Some(secrets::bytes([("password", "p".into())])), ..Secret::default() };
+    for secret in [&new, &app(&plain, Some(&new)), &app(&plain, Some(&only_password)), &of_role(&new, None)] {
+        assert_eq!(bound_keys(secret), all);
+    }
+
+    for edited in [app(&with_lines, Some(&new)), app(&with_lines, None)] {
+        let role = of_role(&edited, Some(&of_role(&new, None)));
+        assert!(bound_keys(&edited).is_empty() && bound_keys(&role).is_empty());
+        let back = app(&plain, Some(&edited));
+        assert_eq!((&back.data, bound_keys(&of_role(&back, Some(&role)))), (&new.data, all.into()));
+    }
+
+    let mut existing = Secret { data: app(&with_lines, None).data, ..Secret::default() };
+    let kept = app(&plain, Some(&existing));
+    assert_eq!(app(&plain, Some(&kept)).data, existing.data);
+    assert!(bound_keys(&of_role(&new, Some(&existing))).is_empty());
+    assert_eq!(bound_keys(&of_role(&kept, None)), all, "a new role of an existing cluster");
+    existing.annotations_mut().insert(labels::CHANNEL_BINDING.into(), "true".into());
+    assert_eq!(app(&plain, Some(&existing)).data, new.data);
 }
 
 #[test]

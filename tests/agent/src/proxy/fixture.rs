@@ -203,7 +203,11 @@ impl ProxiedCluster {
             names::proxy(CLUSTER),
             ca.display()
         );
-        Psql::start(&self.psql, &target)
+        self.psql_at(&target)
+    }
+
+    pub(super) fn psql_at(&self, target: &str) -> Result<Psql> {
+        Psql::start(&self.psql, target)
     }
 
     /// Kills the container of `pg-0`, and returns before `pg-1` has taken over.

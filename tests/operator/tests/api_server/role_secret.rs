@@ -7,7 +7,7 @@ use api::{PostgresRole, databases::WantedObjects, names};
 use k8s_openapi::api::core::v1::Secret;
 use kube::Client;
 use kubernetes::{client::for_watches, events::EventRecorder};
-use operator::{databases::DatabasesContext, runner::run_controller};
+use operator::{build::secrets::text, databases::DatabasesContext, runner::run_controller};
 use serde_json::{Value, json};
 
 use crate::fixtures::cluster_without_agents;
@@ -45,6 +45,15 @@ async fn wait_for_value(world: &OperatorWorld, pointer: &str, wanted: Option<&st
         let secret = world.get(&world::SECRET, "shop-login").await.unwrap();
         let value = secret.pointer(pointer).and_then(Value::as_str);
         if value == wanted { Ok(()) } else { Err(value.map(str::to_owned)) }
+    })
+    .await;
+}
+
+async fn wait_for_channel_binding(world: &OperatorWorld, wanted: bool) {
+    wait::until("the URI", async || {
+        let secret = world.api::<Secret>().get("shop-login").await.unwrap();
+        let binds = text(&secret, "libpq-uri").unwrap().contains("channel_binding=require");
+        if binds == wanted { Ok(()) } else { Err(binds) }
     })
     .await;
 }
@@ -102,6 +111,17 @@ async fn a_roles_secret_follows_its_template_and_the_clusters_secret() {
     .await;
     world.edit("pg", json!({"commonMetadata": null})).await;
     wait_for_value(&world, "/metadata/labels/team", None).await;
+
+    wait_for_channel_binding(&world, true).await;
+    for (lines, binds) in [(json!(["hostssl all shop all cert"]), false), (json!(null), true)] {
+        world.edit("pg", json!({"postgres": {"hba": lines}})).await;
+        wait_for_channel_binding(&world, binds).await;
+    }
+    for (value, binds) in [(None, false), (Some("true"), true)] {
+        let annotations = json!({names::labels::CHANNEL_BINDING: value});
+        world.merge(&world::SECRET, "shop-login", &json!({"metadata": {"annotations": annotations}})).await;
+        wait_for_channel_binding(&world, binds).await;
+    }
 
     // The first change could be seen by a reconciliation that the role's last edit has caused.
     for authority in ["b25l", "dHdv", "c2l4"] {
