@@ -70,8 +70,9 @@ impl<'a> DatabaseCopy<'a> {
         self.create_database().await?;
         let mut session = self.source.session().await?;
         let id = snapshot::export_for_trial(&mut session, self.plan).await?;
-        let pg_dump = self.pg_dump.clone().option("--snapshot", id).arg("--schema-only");
-        let dump = SchemaArchive::dump(pg_dump, self.target, &self.functions);
+        let pg_dump = self.pg_dump.clone().option("--snapshot", &id).arg("--schema-only");
+        let dump = || SchemaArchive::dump(pg_dump.clone(), self.target, &self.functions);
+        let dump = until_snapshot_is_found(&id, dump);
         let archive = guard::unless_blocking(&self.source, Box::pin(dump)).await?;
         session.execute("end the trial's snapshot", "COMMIT").await?;
         let tables = tables::list(&mut session, self.plan).await?;
