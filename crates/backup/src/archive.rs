@@ -53,12 +53,6 @@ impl PgBackRest {
         }
         Ok(found)
     }
-
-    /// The names in a directory below the repository's configured path. A missing directory is empty.
-    pub(crate) async fn list_directory(&self, directory: &str) -> Result<Vec<String>, Error> {
-        let names = self.run_command("repo-ls", &[directory.into()], SHORT_TIMEOUT).await?;
-        Ok(String::from_utf8_lossy(&names).lines().map(str::to_owned).collect())
-    }
 }
 
 /// The segment that a file of the archive holds, if it holds a complete one.

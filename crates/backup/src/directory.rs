@@ -3,7 +3,7 @@
 //! pgBackRest has no command that stores an arbitrary file, and it encrypts all files of a repository or none.
 //! So the name is archived in a second, unencrypted repository below the directory, which holds nothing else.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
@@ -61,12 +61,6 @@ struct NameFile {
     name: DirectoryName,
 }
 
-#[derive(Deserialize)]
-pub(crate) struct Entry {
-    pub(crate) size: Option<u64>,
-    pub(crate) time: Option<i64>,
-}
-
 impl DirectoryName {
     /// Whoever can write to the store can write this file, and its texts appear in conditions. So anything but
     /// plain names is refused.
@@ -87,7 +81,7 @@ impl PgBackRest {
     /// Returns `None` if the store answers that the directory has no valid name.
     pub async fn read_name(&self) -> Result<Option<DirectoryName>, Error> {
         let (repository, archive) = (self.name_repository(), format!("archive/{STANZA}"));
-        let entries = repository.list_tree(Some(&archive)).await?;
+        let entries = repository.with_tree(Some(&archive), |tree| tree).await?;
         let found = entries.iter().rfind(|(path, entry)| {
             path.split_once('/').is_some_and(|(id, file)| is_plain_name(id) && file == NAME_FILE)
                 && entry.size.is_some_and(|size| size <= MAX_NAME_BYTES)
@@ -108,24 +102,6 @@ impl PgBackRest {
     /// The size of all files below this repository's path.
     pub async fn used_bytes(&self) -> Result<u64, Error> {
         self.with_tree(None, |tree| tree.values().filter_map(|it| it.size).fold(0, u64::saturating_add)).await
-    }
-
-    pub(crate) async fn list_tree(&self, below: Option<&str>) -> Result<BTreeMap<String, Entry>, Error> {
-        self.with_tree(below, |tree| tree).await
-    }
-
-    /// Parses and reduces the listing on another thread, because it may have an entry for each archived segment.
-    async fn with_tree<T: Send + 'static>(
-        &self,
-        below: Option<&str>,
-        reduce: fn(BTreeMap<String, Entry>) -> T,
-    ) -> Result<T, Error> {
-        let command = "repo-ls";
-        let arguments: Vec<_> =
-            ["--output=json", "--recurse"].into_iter().chain(below).map(Into::into).collect();
-        let answer = self.run_command(command, &arguments, SHORT_TIMEOUT).await?;
-        let reduced = tokio::task::spawn_blocking(move || serde_json::from_slice(&answer).map(reduce)).await;
-        reduced.map_err(|error| Error::Run(error.into()))?.map_err(|source| Error::Answer { command, source })
     }
 
     fn name_repository(&self) -> Self {

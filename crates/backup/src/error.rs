@@ -43,6 +43,11 @@ pub enum Error {
          another prefix; or delete the directory's contents, which destroys those backups for good, and a full backup follows"
     )]
     InfoMissing { file: String },
+    #[error(
+        "the store calls {path} a file, so pgBackRest cannot list that directory. On Azure, use a storage account \
+         without a hierarchical namespace (Data Lake Storage Gen2); elsewhere, remove that file or choose another prefix"
+    )]
+    NoDirectory { path: String },
     /// The backup is not in the target timeline's history, for example after a forced promotion.
     #[error(
         "the backup {backup} is not in the history of timeline {timeline}; choose another backup, or set target.timeline to that of this backup"

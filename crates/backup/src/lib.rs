@@ -14,6 +14,7 @@ mod error_text;
 mod gaps;
 mod info;
 mod installation;
+mod listing;
 mod private_files;
 mod remote;
 mod repository;

@@ -61,7 +61,7 @@ pub struct PgBackRest {
     adviser: Adviser,
     is_on_host: bool,
     /// The repository's path, and whether it is encrypted. Both take precedence over the configuration file.
-    path: String,
+    pub(crate) path: String,
     is_encrypted: bool,
     /// If set, commands read the versions that the store had at this time, in the form that pgBackRest takes.
     pub(crate) target_time: Option<String>,

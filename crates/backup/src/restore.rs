@@ -1,6 +1,5 @@
 //! The pgBackRest commands that read backups and WAL back from a repository.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
@@ -74,15 +73,5 @@ impl PgBackRest {
             serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })?;
         let newest = stanzas[0]["db"].as_array().and_then(|databases| databases.last());
         Ok(newest.and_then(|database| database["version"].as_str()?.parse().ok()))
-    }
-
-    /// Lists the entries directly below the repository's configured path. If that path is the parent of the
-    /// clusters' directories, there is one entry per cluster.
-    pub async fn list(&self) -> Result<Vec<String>, Error> {
-        let command = "repo-ls";
-        let answer = self.run_command(command, &["--output=json".into()], SHORT_TIMEOUT).await?;
-        let entries: BTreeMap<String, serde_json::Value> =
-            serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })?;
-        Ok(entries.into_keys().filter(|name| name != ".").collect())
     }
 }

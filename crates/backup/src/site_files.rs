@@ -5,14 +5,12 @@
 //!
 //! Nothing here lists recursively: pgBackRest would send a LIST for each directory, six for each folder.
 
-use std::collections::BTreeMap;
-
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
 use crate::configuration::STANZA;
-use crate::directory::Entry;
+use crate::listing::Entry;
 use crate::repository::SHORT_TIMEOUT;
 use crate::{Error, PgBackRest, is_plain_name};
 
@@ -91,7 +89,7 @@ impl PgBackRest {
 
     /// Returns a folder's files in the order of their names, for one LIST.
     pub async fn list_site_files(&self, group: &str, folder: &str) -> Result<Vec<SiteFile>, Error> {
-        let entries = self.group(group).below(folder).entries_at(files_directory(folder)).await?;
+        let entries = self.group(group).below(folder).list_entries(Some(&files_directory(folder))).await?;
         let files = entries.iter().filter_map(|(file, entry)| {
             let name = file.strip_suffix(SUFFIX).filter(|name| is_plain_name(name))?;
             SiteFile::of_entry(folder, name, entry)
@@ -106,8 +104,8 @@ impl PgBackRest {
         folder: &str,
         name: &str,
     ) -> Result<Option<SiteFile>, Error> {
-        let entries = self.group(group).below(folder).entries_at(file_path(folder, name)).await?;
-        Ok(entries.get(".").and_then(|entry| SiteFile::of_entry(folder, name, entry)))
+        let entry = self.group(group).below(folder).find_file(&file_path(folder, name)).await?;
+        Ok(entry.and_then(|entry| SiteFile::of_entry(folder, name, &entry)))
     }
 
     pub async fn read_site_file(&self, group: &str, file: &SiteFile) -> Result<SiteFileContent, Error> {
@@ -154,13 +152,6 @@ impl PgBackRest {
             // A second push would only double the load on a store that throttles.
             outcome => outcome,
         }
-    }
-
-    /// Returns what lies directly below `path`. The entry `.` describes `path` itself.
-    async fn entries_at(&self, path: String) -> Result<BTreeMap<String, Entry>, Error> {
-        let command = "repo-ls";
-        let answer = self.run_command(command, &["--output=json".into(), path.into()], SHORT_TIMEOUT).await?;
-        serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })
     }
 
     fn group(&self, group: &str) -> Self {

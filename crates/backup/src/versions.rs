@@ -1,14 +1,11 @@
 //! Reads a repository as it was earlier, in a bucket that keeps the versions of overwritten and deleted files.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
-use serde::Deserialize;
 
 use crate::configuration::STANZA;
 use crate::directory::backup_time;
 use crate::error::Error;
-use crate::repository::{PgBackRest, SHORT_TIMEOUT};
+use crate::repository::PgBackRest;
 
 /// S3 gives this version to a file that was written while the bucket kept no versions.
 const NO_VERSION: &str = "null";
@@ -25,11 +22,6 @@ pub struct BackupTraces {
     pub is_unversioned: bool,
 }
 
-#[derive(Deserialize)]
-struct Entry {
-    version: Option<String>,
-}
-
 impl PgBackRest {
     /// The repository as it was at `time`, which counts in whole seconds. It can only be read.
     #[must_use]
@@ -40,11 +32,7 @@ impl PgBackRest {
     }
 
     pub async fn backup_traces(&self) -> Result<BackupTraces, Error> {
-        let command = "repo-ls";
-        let arguments = ["--output=json".into(), format!("backup/{STANZA}").into()];
-        let answer = self.run_command(command, &arguments, SHORT_TIMEOUT).await?;
-        let entries: BTreeMap<String, Entry> =
-            serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })?;
+        let entries = self.list_entries(Some(&format!("backup/{STANZA}"))).await?;
         let mut beginnings: Vec<String> =
             entries.keys().filter_map(|label| backup_time(label)).map(str::to_owned).collect();
         beginnings.sort();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::Context as _;
+use anyhow::{Context as _, ensure};
 use api::backups::BackupRequest;
 use backup::{Info, PgBackRest, RetentionPolicy};
 use ha::{Epoch, MemberName, Timeline};
@@ -29,6 +29,8 @@ const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(15);
 /// A running backup is aborted when its repository has accepted no WAL for this long.
 const MAX_DISCONNECTED: Duration = Duration::from_secs(120);
+/// The least time between two backups whose only cause is that the last full one is lost.
+const REPLACEMENT_PAUSE: Duration = Duration::from_hours(1);
 
 /// Never returns.
 pub(super) async fn keep_backing_up(
@@ -40,6 +42,7 @@ pub(super) async fn keep_backing_up(
     let (mut connected, mut config) = (destination.connected.subscribe(), context.cluster_config.subscribe());
     let mut pause = MIN_BACKOFF;
     let mut last_check = Instant::now();
+    let mut replaced_at = None;
     while connected.wait_for(Option::is_some).await.is_ok() {
         let wanted = backup_inputs(&context.cluster_config.get());
         let opened = repository::open_own(&context, &destination, "backup", None).await;
@@ -47,7 +50,7 @@ pub(super) async fn keep_backing_up(
         let step = match opened {
             Ok(repository) => {
                 last_check = Instant::now();
-                run_backup_step(&context, &destination, repository, epoch, timeline).await
+                run_backup_step(&context, &destination, repository, epoch, timeline, &mut replaced_at).await
             }
             Err(error) => Err(error),
         };
@@ -91,13 +94,14 @@ fn backup_inputs(config: &ClusterConfig) -> (Option<api::Backup>, Vec<BackupRequ
 }
 
 /// Reports what the repository holds, removes expired backups, and makes a new backup if one is due. Returns
-/// the time until the next step.
+/// the time until the next step. `replaced_at` is when a lost full backup was last replaced.
 async fn run_backup_step(
     context: &BackupContext,
     destination: &Destination,
     repository: PgBackRest,
     epoch: Epoch,
     timeline: Timeline,
+    replaced_at: &mut Option<Instant>,
 ) -> anyhow::Result<Duration> {
     let (mut info, wal) = (repository.info().await?, OwnWal::load(&context.server, timeline).await?);
     let archived = ownership::check(context, destination, &repository, &info, &wal).await?;
@@ -122,8 +126,9 @@ async fn run_backup_step(
     if is_full_lost {
         tracing::warn!(repository = destination.name(), "the files of the last full backup are gone");
     }
-    let is_last_useless =
-        is_full_lost || info.last_backup().is_some_and(|last| !gaps::is_recoverable(last, &info, &wal));
+    let is_lost_again = is_full_lost && replaced_at.is_some_and(|at| at.elapsed() < REPLACEMENT_PAUSE);
+    let is_last_useless = (is_full_lost && !is_lost_again)
+        || info.last_backup().is_some_and(|last| !gaps::is_recoverable(last, &info, &wal));
 
     let settings = context.cluster_config.settings()?;
     let backup = settings.backup.as_ref().context("spec.backup is gone")?;
@@ -146,10 +151,18 @@ async fn run_backup_step(
         history_files::renew(&context.server.layout, &repository, &wal).await?;
         directory_name::renew(context, &repository).await?;
         back_up(context, destination, &repository, &due, epoch).await?;
+        if is_full_lost {
+            *replaced_at = Some(Instant::now());
+        }
         return Ok(Duration::ZERO);
     }
     expired?;
     history_files::push_missing(&context.server.layout, &repository, &info, &wal, &archived).await?;
+    ensure!(
+        !is_lost_again,
+        "the last full backup is gone from the store, although it has just replaced a lost one; find out what removes \
+         or hides its files, such as a lifecycle rule; the next one follows within an hour, or with a PostgresBackup"
+    );
     let until_next = next_backup::next_due_time(&schedules, now)
         .and_then(|next| Duration::try_from(next.duration_since(now)).ok());
     Ok(until_next.map_or(IDLE_INTERVAL, |until| until.min(IDLE_INTERVAL)))

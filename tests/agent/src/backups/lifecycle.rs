@@ -67,5 +67,13 @@ pub(super) async fn lost_full_backup_is_replaced(cluster: &BackedUpCluster) -> a
     cluster.member("pg-0").start();
     let new = cluster.wait_for_backups(1).await?.last_backup.context("there is no backup")?.name;
     ensure!(!new.starts_with(&full), "{new} needs the lost backup");
+
+    // A store that loses every backup must not make them run back to back.
+    fs::remove_dir_all(cluster.store.path(PREFIX).join("backup/postgres").join(&new))?;
+    cluster.change_settings(&json!({"backup": {"processes": 1}}));
+    cluster.wait_for_problem("has just replaced a lost one").await?;
+    cluster.request_backup("third", "full");
+    let last = cluster.wait_for_backups(1).await?.last_backup.context("there is no backup")?.name;
+    ensure!(last != new, "the request has made no backup");
     Ok(())
 }
