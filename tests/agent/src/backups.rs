@@ -29,11 +29,12 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 43] = [
+const TESTS: [(&str, Test); 45] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
     ("load-delta-repair", |it| Box::pin(load::backup_is_restored_over_the_copy(it))),
+    ("load-archived-history", |it| Box::pin(load::only_the_leaders_history_is_needed_and_followed(it))),
     ("load-restore-resumes", |it| Box::pin(load::restore_keeps_its_copy(it))),
     ("users-settings", |it| Box::pin(users_settings::disturb_nothing(it))),
     ("restored-logins", |it| Box::pin(logins::original_passwords_are_refused(it))),
@@ -63,6 +64,7 @@ const TESTS: [(&str, Test); 43] = [
     ("leftover-restore", |it| Box::pin(leftovers::restore_is_not_repeated_unasked(it))),
     ("leftover-stale-repository", |it| Box::pin(leftovers::stale_repository_is_not_complete(it))),
     ("leftover-jobs-and-slots", |it| Box::pin(leftovers::copy_leaves_the_original_alone(it))),
+    ("chain-changed-collation", |it| Box::pin(chain::changed_collation_is_rebuilt(it))),
     ("last-wal-at-deletion", |it| Box::pin(last_wal::is_not_left_to_a_deleted_standby(it))),
     ("last-wal-of-a-busy-cluster", |it| Box::pin(last_wal::is_whole_after_a_busy_stop(it))),
     ("last-wal-before-first-check", |it| Box::pin(last_wal::reaches_an_unchecked_repository(it))),
@@ -75,10 +77,11 @@ const TESTS: [(&str, Test); 43] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 24] = [
+const LONG: [&str; 26] = [
     "load-paced-checkpoints",
     "load-catch-up",
     "load-delta-repair",
+    "load-archived-history",
     "load-restore-resumes",
     "full-backup-is-lost",
     "secret-without-api-server",
@@ -99,6 +102,7 @@ const LONG: [&str; 24] = [
     "last-wal-before-first-check",
     "last-wal-of-a-busy-cluster",
     "chain-missing-module",
+    "chain-changed-collation",
     "store-without-tls",
 ];
 

@@ -1,5 +1,6 @@
 //! The acts that give a member a data directory that can follow the leader.
 
+mod archived_history;
 pub(crate) mod catch_up;
 pub(crate) mod clone;
 mod clone_from_backup;

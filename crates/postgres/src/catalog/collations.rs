@@ -4,6 +4,8 @@
 //! admit duplicates. PostgreSQL only warns, and not even that if it has recorded no version.
 //! Tested by `tests/servers/collations.rs`.
 
+pub mod rebuild;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -85,6 +87,7 @@ pub enum SurveyError {
 #[derive(Debug)]
 struct UsedCollation {
     database: String,
+    oid: u32,
     /// Provider and locale, such as `libc en_US.utf8`. In one image, they determine the version.
     name: String,
     /// The version in the catalog.
@@ -107,6 +110,7 @@ impl UsedCollation {
         };
         Ok(Self {
             database: database.to_owned(),
+            oid: DEFAULT_COLLATION,
             name: format!("{provider} {}", row.try_get::<_, RawText>("locale")?),
             recorded: row.try_get::<_, Option<RawText>>("recorded")?.as_ref().map(RawText::to_string),
             actual: row.try_get("actual")?,
@@ -258,8 +262,9 @@ async fn read_database(
     let of_indexes: Vec<u32> = indexes.keys().copied().collect();
     let mut named = Vec::new();
     for row in session.rows("read the collations in use", NAMED, &[&of_indexes]).await? {
-        let indexes = indexes.remove(&row.try_get::<_, u32>("oid")?).unwrap_or_default();
-        named.push(UsedCollation { indexes, ..UsedCollation::from_row(&default.database, &row)? });
+        let oid = row.try_get("oid")?;
+        let indexes = indexes.remove(&oid).unwrap_or_default();
+        named.push(UsedCollation { oid, indexes, ..UsedCollation::from_row(&default.database, &row)? });
     }
     Ok(named)
 }
@@ -316,6 +321,7 @@ mod tests {
         let [usual, unusual] = [BY_CODE_POINT, "1d400 < 41"].map(|order| {
             let used = UsedCollation {
                 database: "app".into(),
+                oid: DEFAULT_COLLATION,
                 name: "libc C.UTF-8".into(),
                 recorded: None,
                 actual: None,
@@ -339,6 +345,7 @@ mod tests {
         let survey = |recorded: &str, actual: &str| {
             let used = UsedCollation {
                 database: "app".into(),
+                oid: DEFAULT_COLLATION,
                 name: "icu de".into(),
                 recorded: Some(recorded.into()),
                 actual: Some(actual.into()),

@@ -1,6 +1,7 @@
 //! Tests the comparison of collation versions. Edits of the catalog stand in for data from another image.
 
 use postgres::catalog::collations::CollationSurvey;
+use postgres::catalog::collations::rebuild::rebuild_indexes;
 use postgres::catalog::modules::find_unloadable;
 use postgres::verification::amcheck::check_database;
 
@@ -73,6 +74,54 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
     one.sql("UPDATE pg_database SET datcollate = 'missing' WHERE datname = 'shop'").await;
     assert_eq!(survey().await.refusing_database().unwrap().0, "shop");
     assert!(find_unloadable(&one.layout).await.unwrap().is_empty());
+});
+
+each_major!(the_indexes_of_a_changed_collation_are_rebuilt, async |lab| {
+    let one = PgMember::primary(&lab, 1).await;
+    one.sql("CREATE DATABASE shop").await;
+    let shop = one.session_in("shop").await;
+    shop.sql("SET search_path = public").await;
+    shop.sql(SCHEMA).await;
+    let rebuild = async || rebuild_indexes(&one.layout, |_| postgres::command::stall::Sample::unknown).await;
+    let change = async || CollationSurvey::read(&one.layout).await.unwrap().change_from_catalog();
+    let untouched = async || -> String {
+        shop.get(
+            "SELECT string_agg(relname, ' ' ORDER BY relname) FROM pg_class
+             WHERE relnamespace = 'public'::regnamespace AND relkind = 'i' AND relfilenode = oid",
+        )
+        .await
+    };
+    rebuild().await.unwrap();
+    assert_eq!(untouched().await, "bytes composite document named partial plain ranged t_pkey");
+
+    // Swedish sorts ä after z.
+    let locale = if lab.binaries.major().0 < 17 { "colliculocale" } else { "colllocale" };
+    shop.sql(&format!(
+        "UPDATE pg_collation SET collversion = NULL, {locale} = 'sv' WHERE collname = 'german';
+         UPDATE pg_database SET datcollversion = '2.27' WHERE datname = 'shop'"
+    ))
+    .await;
+    rebuild().await.unwrap();
+    assert_eq!((change().await, untouched().await.as_str()), (None, "bytes t_pkey"));
+    check_database(&one.layout, b"shop", &[], || 2, |_| postgres::command::stall::Sample::unknown)
+        .await
+        .unwrap();
+
+    shop.sql(
+        "CREATE TABLE parts (name text COLLATE german) PARTITION BY RANGE (name);
+         UPDATE pg_collation SET collversion = '1' WHERE collname = 'german'",
+    )
+    .await;
+    rebuild().await.unwrap();
+    assert!(change().await.is_some(), "rows may be in the wrong partition");
+
+    shop.sql(
+        "DROP TABLE parts; INSERT INTO t VALUES (3, 'z');
+         UPDATE pg_index SET indisunique = true WHERE indexrelid = 'named'::regclass",
+    )
+    .await;
+    assert_eq!(rebuild().await.unwrap_err().to_string(), "the index public.named in the database shop");
+    assert!(change().await.is_some(), "a failed rebuild records no version");
 });
 
 each_major!(an_order_without_a_version_is_probed, async |lab| {

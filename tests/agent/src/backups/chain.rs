@@ -260,3 +260,41 @@ pub(super) async fn missing_module_is_reported(cluster: &BackedUpCluster) -> any
     ensure!(restored["missingModules"] == format!("{}, pgaudit", module.display()), "{restored}");
     Ok(())
 }
+
+/// Swedish sorts ä after z, so the edit of the catalog stands in for an image that sorts differently.
+pub(super) async fn changed_collation_is_rebuilt(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    const FIRST: &str = "SELECT name FROM public.names ORDER BY name LIMIT 1";
+    let it = Recreated::prepare(cluster).await?;
+    it.live("0").await?;
+    let open = async || Session::open_database(&cluster.member("pg-0").layout, "app", LONG_TIMEOUT).await;
+    let first_by_index = async || {
+        let session = open().await?;
+        session.batch("prefer the index", "SET enable_seqscan = off; SET enable_sort = off").await?;
+        anyhow::Ok(session.value::<String>("read the index", FIRST, &[]).await?)
+    };
+    let locale = if cluster.settings().version < 17 { "colliculocale" } else { "colllocale" };
+    let sql = format!(
+        "CREATE COLLATION public.own (provider = icu, locale = 'de');
+         CREATE TABLE public.names (name text COLLATE public.own PRIMARY KEY);
+         INSERT INTO public.names VALUES ('ä'), ('z');
+         UPDATE pg_collation SET collversion = '1', {locale} = 'sv' WHERE collname = 'own'"
+    );
+    open().await?.batch("create an index", &sql).await?;
+    cluster.archive_all("pg-0").await?;
+
+    it.lose("accepted")?;
+    cluster
+        .change_settings(&json!({"acceptCollationChangeOf": "new", "restore": {"skipVerification": false}}));
+    it.live("0,1").await?;
+    let change = cluster.status()["restored"]["collationChange"].to_string();
+    ensure!(change.contains("app.public.names_pkey"), "the accepted change is not reported: {change}");
+    ensure!(first_by_index().await? == "ä", "the index was rebuilt although the change is accepted");
+
+    it.lose("rebuilt")?;
+    cluster.change_settings(&json!({"acceptCollationChangeOf": null}));
+    it.live("0,1,2").await?;
+    ensure!(first_by_index().await? == "z", "the index still has the old order");
+    let restored = &cluster.status()["restored"];
+    ensure!(restored["collationChange"].is_null(), "{restored}");
+    Ok(())
+}

@@ -2,7 +2,8 @@
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use anyhow::{Context as _, Result, ensure};
 use rustix::process::{Pid, Signal, getpriority_process, kill_process};
@@ -121,6 +122,50 @@ pub(super) async fn backup_is_restored_over_the_copy(cluster: &BackedUpCluster) 
     ensure!(log.contains("cloned from a backup"), "the leader was copied");
     ensure!(log.contains(&format!("lacks {lost}")), "nothing says why the archive has not helped");
     same.ensure_kept()?;
+    cluster.writer.verify_rows(&standby.layout, Some(WAIT_TIMEOUT)).await
+}
+
+/// The archive lacks the file of one timeline, as it does if an election has skipped that number. Later it has another
+/// cluster's file for the leader's timeline.
+pub(super) async fn only_the_leaders_history_is_needed_and_followed(cluster: &BackedUpCluster) -> Result<()> {
+    keep_little_wal(cluster);
+    cluster.start(2).await?;
+    cluster.change_settings(&json!({"backup": {"cloneFromSize": "1Mi"}}));
+    let (leader, standby) = (cluster.member("pg-0"), cluster.member("pg-1"));
+    for (from, to) in [("pg-0", "pg-1"), ("pg-1", "pg-0")] {
+        cluster.switch_over(from, to).await?;
+        cluster.archive_all(to).await?;
+    }
+    standby.kill();
+    cluster.wait_for_roles("the leader is alone", "pg-0", None).await?;
+    fs::remove_dir_all(standby.layout.volume())?;
+    fs::create_dir(standby.layout.volume())?;
+    fs::remove_file(cluster.store.find(PREFIX, "00000002.history").map_err(anyhow::Error::msg)?)?;
+    standby.start();
+    cluster.wait_for_roles("the new standby", "pg-0", Some("pg-1")).await?;
+    ensure!(standby.log(true).contains("cloned from a backup"), "the leader was copied");
+    wait_until_current(cluster, standby).await?;
+
+    standby.kill();
+    cluster.wait_for_roles("the leader is alone again", "pg-0", None).await?;
+    remove_wal(cluster, "pg-0").await?;
+    let foreign = cluster.root().join("00000003.history");
+    fs::write(&foreign, "1\t0/1000028\tof a copy\n")?;
+    let mut push = Command::new(Path::new(api::names::paths::PGBACKREST).join("pgbackrest"));
+    push.arg("--config").arg(leader.tls().join("pgbackrest/archive-main/pgbackrest.conf")).env_clear();
+    ensure!(
+        push.args(["--stanza=postgres", "archive-push"]).arg(foreign).status()?.success(),
+        "the push fails"
+    );
+    let before = standby.log(true).len();
+    standby.start();
+    cluster.wait_for_roles("the standby's return", "pg-0", Some("pg-1")).await?;
+    let log = standby.log(true).split_off(before);
+    ensure!(successes(standby, "reclone") == 1, "the standby has followed the other history");
+    ensure!(
+        log.contains("is another cluster's") && !log.contains("cloned from a backup"),
+        "the leader was not copied"
+    );
     cluster.writer.verify_rows(&standby.layout, Some(WAIT_TIMEOUT)).await
 }
 

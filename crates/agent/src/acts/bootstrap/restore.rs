@@ -26,7 +26,6 @@ use backup::{Info, RestoredFrom};
 use ha::StopMode;
 use jiff::Timestamp;
 use kubernetes::{Calls, FieldManager};
-use postgres::catalog::collations::CollationSurvey;
 use postgres::catalog::cron_jobs;
 use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
@@ -120,6 +119,7 @@ async fn restore_and_verify(
         replayed
     };
     let Replayed { mut restored, from, .. } = replayed;
+    restored.collation_change = Box::pin(verification::rebuild_for_collations(context)).await?;
     Box::pin(verification::verify_and_stop(context, binaries)).await?;
     directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = ?restored.lsn, end = ?restored.end, "restored");
@@ -183,8 +183,6 @@ async fn copy_and_replay(
         list_invalid(&*context.server.session().await?).await?.into_iter().map(|database| database.name);
     restored.unusable_databases = unusable.take(Restored::MAX_UNUSABLE_DATABASES).collect();
     ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
-    let collations = CollationSurvey::read(&context.server.layout).await?;
-    restored.collation_change = collations.change_from_catalog().map(|change| change.to_string());
     restored.missing_modules = Box::pin(fit::find_missing_modules(&context.server.layout, restore)).await?;
     if restore.cluster.is_some() {
         // The original exists, so its jobs would run twice, also against other servers.

@@ -20,6 +20,7 @@ use postgres::wal::timeline_history::{self, History};
 use postgres::wal::{SegmentSize, fed_files};
 use tokio::time::sleep;
 
+use super::archived_history;
 use crate::acts::context::Context;
 use crate::acts::promises::promise_to_receive;
 use crate::acts::record_checks::ensure_recorded_leader;
@@ -126,7 +127,8 @@ impl Feed<'_> {
             if !reader.fetch(&file, &incoming).await? {
                 return Ok(Reached::Missing(file));
             }
-            history = History::parse(self.record.timeline, &tokio::fs::read_to_string(&incoming).await?)?;
+            history =
+                archived_history::parse_own(&self.record, &tokio::fs::read_to_string(&incoming).await?)?;
         }
         ensure!(history.contains(self.end), "its history does not continue this member's WAL");
         while self.stream_begins().is_none_or(|begins| self.end.lsn < begins) {

@@ -7,14 +7,15 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use backup::{BackupInfo, PgBackRest};
+use backup::{BackupInfo, Info, PgBackRest};
 use ha::{Lsn, MemberId, Record, Timeline, Upstream};
 use postgres::command::controldata;
 use postgres::files::off_thread;
 use postgres::files::volume::VolumeSpace;
-use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::{self, History};
+use postgres::wal::{SegmentSize, fed_files};
 
+use super::archived_history;
 use super::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::acts::context::Context;
 use crate::backups::directory_name::directory_of;
@@ -35,6 +36,8 @@ const NEGLIGIBLE_WAL_BYTES: u64 = 256 << 20;
 pub(super) struct CloneSource {
     repository: PgBackRest,
     backup: BackupInfo,
+    /// The history of the leader's timeline.
+    history: History,
     /// Whether to try the backup before the leader. True for a large database with little WAL to replay.
     is_preferred: bool,
 }
@@ -62,11 +65,15 @@ pub(super) async fn find_source(
         }
         let read = async {
             let repository = open(&context.backups, repository, Some(&directory), "clone").await.ok()?;
-            let backup =
-                repository.info().await.ok()?.backup.into_iter().rfind(|it| it.error != Some(true))?;
-            Some((repository, backup))
+            let info = repository.info().await.ok()?;
+            let backup = info.backup.iter().rfind(|it| it.error != Some(true))?.clone();
+            let history = read_history(&repository, &info, record).await.inspect_err(|error| {
+                tracing::warn!(error = format!("{error:#}"), "cannot clone from a backup");
+            });
+            Some((repository, backup, history.ok()?))
         };
-        let Ok(Some((repository, backup))) = tokio::time::timeout(REPOSITORY_TIMEOUT, read).await else {
+        let Ok(Some((repository, backup, history))) = tokio::time::timeout(REPOSITORY_TIMEOUT, read).await
+        else {
             continue;
         };
         let (start, stop) = (backup.lsn.start.parse::<Lsn>().ok()?, backup.lsn.stop.parse::<Lsn>().ok()?);
@@ -75,10 +82,18 @@ pub(super) async fn find_source(
         if size + 2 * stop.0.saturating_sub(start.0) <= room {
             let is_preferred = size >= wanted.clone_from_size().as_bytes()
                 && wal <= NEGLIGIBLE_WAL_BYTES.max(size / REPLAY_COST);
-            return Some(CloneSource { repository, backup, is_preferred });
+            return Some(CloneSource { repository, backup, history, is_preferred });
         }
     }
     None
+}
+
+async fn read_history(repository: &PgBackRest, info: &Info, record: &Record) -> anyhow::Result<History> {
+    if record.timeline == Timeline(1) {
+        return Ok(History::first());
+    }
+    let text = repository.read_archived(info, &timeline_history::file_name(record.timeline)).await?;
+    archived_history::parse_own(record, &text)
 }
 
 /// Such a member must not restore a backup. Elections assume that it still has all WAL that it acknowledged, but
@@ -114,6 +129,7 @@ impl CloneSource {
 
     /// Copies the backup and its WAL.
     async fn fetch(&self, context: &Context, record: &Record) -> anyhow::Result<()> {
+        ensure!(record.timeline == self.history.timeline, "the leader's timeline has changed");
         let data = context.server.layout.unfinished_data();
         let progress = &context.act_progress;
         let copy = BackupCopy::begin(data.clone(), &self.backup, "cloning from a backup", progress).await?;
@@ -127,7 +143,7 @@ impl CloneSource {
         }
         let size =
             controldata::read(&context.server.binaries()?, &data, COPY_CONTROL_FILE_TIMEOUT).await?.segment;
-        let end = self.fetch_wal(context, record.timeline, size).await?;
+        let end = self.fetch_wal(context, size).await?;
         off_thread::remove(data.join("recovery.signal")).await?;
         off_thread::sync_file_system(data).await?;
         tracing::info!(backup = self.backup.label, %end, "cloned from a backup");
@@ -135,27 +151,16 @@ impl CloneSource {
     }
 
     /// Fetches the WAL from the start of the backup to its end. Returns the end of the fetched WAL.
-    async fn fetch_wal(
-        &self,
-        context: &Context,
-        timeline: Timeline,
-        size: SegmentSize,
-    ) -> anyhow::Result<Lsn> {
+    async fn fetch_wal(&self, context: &Context, size: SegmentSize) -> anyhow::Result<Lsn> {
         let data = context.server.layout.unfinished_data();
         let stop: Lsn = self.backup.lsn.stop.parse()?;
         let first = self.backup.archive.start.as_deref().and_then(|name| size.parse_file_name(name));
-        let (first_timeline, first) = first.context("the backup does not name its first WAL segment")?;
-        // Fetch every history file, because PostgreSQL's search for the newest timeline stops at the first
-        // missing file (B2). Timeline 1 has no history file.
-        for number in first_timeline.0.max(2)..=timeline.0 {
-            let file = timeline_history::file_name(Timeline(number));
-            ensure!(self.repository.fetch(&file, &data).await?, "the archive lacks {file}");
-        }
-        let history = History::read(data.join("pg_wal"), timeline).await?.unwrap_or_else(History::first);
-        ensure!(
-            !is_abandoned(&self.backup, &history, size),
-            "the backup is not part of the leader's history"
-        );
+        let (_, first) = first.context("the backup does not name its first WAL segment")?;
+        let history = &self.history;
+        ensure!(!is_abandoned(&self.backup, history, size), "the backup is not part of the leader's history");
+        // The archive has no files for skipped timelines, at which PostgreSQL's search would stop (B2).
+        let (wal, all) = (data.join("pg_wal"), history.clone());
+        off_thread::run(move || fed_files::write_histories(&wal, &all)).await?;
         let begin = first * size.bytes();
         let mut end = Lsn(begin);
         let mut reader = ReadAhead::new(&self.repository, &data, size).await?;

@@ -38,9 +38,10 @@ pub(crate) async fn change_sort_order(world: &E2eWorld) -> Result<()> {
     let copy =
         Cluster::minimal(world, &namespace, &json!({"metadata": {"name": "copy"}, "spec": spec})).await?;
     copy.wait_until_whole(world, 1, RESTORE_TIMEOUT).await?;
-    expect_condition(world, &copy, RESTORED, "Unknown", INDEX).await?;
-    expect_condition(world, &copy, DEGRADED, "True", INDEX).await?;
-    // The first image fits the catalog, but no longer the rows that this single member may have indexed since.
+    expect_condition(world, &copy, RESTORED, "True", "").await?;
+    ensure!(sql(world, &copy, FOUND_BY_INDEX).await? == "4", "the restore has not rebuilt the index");
+    expect_condition(world, &copy, DEGRADED, "False", "").await?;
+    // The first image no longer fits the rebuilt index.
     expect_halt(world, &copy, &image).await?;
     wait_for_image(world, &copy, 1, OTHER_IMAGE).await?;
 

@@ -1,4 +1,5 @@
-//! Verifies restored data. That takes hours for a large database, so edits of the spec apply while it runs.
+//! Rebuilds the indexes that the image sorts differently, and verifies restored data. That takes hours for a large
+//! database, so edits of the spec apply while it runs.
 
 use std::time::Duration;
 
@@ -6,6 +7,7 @@ use anyhow::Context as _;
 use api::Restore;
 use ha::StopMode;
 use postgres::catalog::collations::CollationSurvey;
+use postgres::catalog::collations::rebuild::rebuild_indexes;
 use postgres::command::checksums;
 use postgres::command::process_work::ProcessWork;
 use postgres::files::binaries::Binaries;
@@ -18,6 +20,29 @@ use crate::configuration::cluster_config::ClusterConfig;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
+const NOT_REBUILT: &str = "the image sorts text differently than the original's did, and the indexes cannot be rebuilt (use the image of the original, or set spec.update.acceptCollationChangeOf to this image and follow docs/reference/collations.md)";
+
+/// Rebuilds nothing if the user accepts the change. Describes the changed collations that remain.
+pub(super) async fn rebuild_for_collations(context: &Context) -> anyhow::Result<Option<String>> {
+    let layout = &context.server.layout;
+    let watch = |process| {
+        let work = move |postmaster| ProcessWork::of_session(postmaster, process);
+        context.sample_work("rebuilding indexes for changed collations", STALL_TIMEOUT, work)
+    };
+    // Until there is data, the operator passes this on only if it names the cluster's image.
+    let is_accepted = |known: &ClusterConfig| {
+        known.settings.as_ref().is_some_and(|settings| settings.accept_collation_change_of.is_some())
+    };
+    let mut config = context.cluster_config.subscribe();
+    tokio::select! {
+        biased;
+        true = async { config.wait_for(is_accepted).await.is_ok() } => {
+            tracing::info!("a change of collations is accepted, so no index is rebuilt");
+        }
+        rebuilt = Box::pin(rebuild_indexes(layout, watch)) => rebuilt.context(NOT_REBUILT)?,
+    }
+    Ok(CollationSurvey::read(layout).await?.change_from_catalog().map(|change| change.to_string()))
+}
 
 /// Checks the tables and indexes, stops the server, and checks the checksums.
 pub(super) async fn verify_and_stop(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
@@ -60,8 +85,8 @@ async fn unless_skipped(
     }
 }
 
-/// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation has changed: the user
-/// is told to rebuild them, and can do so only if the cluster opens.
+/// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation still differs: the
+/// user has accepted that, and can rebuild them only if the cluster opens.
 async fn check_structure(context: &Context) -> anyhow::Result<()> {
     let layout = &context.server.layout;
     let collations = CollationSurvey::read(layout).await?;
