@@ -1,4 +1,4 @@
-# A cluster to start from for production. It needs three nodes, a bucket and the Secret `shop-s3`.
+# A cluster to start from for production. It needs three nodes, a bucket, and the Secrets `shop-s3` and `shop-backup-key`.
 # docs/production.md has the steps, and says what to decide.
 apiVersion: matriarch.dev/v1alpha1
 kind: PostgresCluster
@@ -32,6 +32,7 @@ spec:
   backup:
     repositories:
       - name: main
+        encryptionSecret: shop-backup-key   # keep a copy outside of this Kubernetes
         s3:
           bucket: backups
           endpoint: s3.eu-central-1.amazonaws.com

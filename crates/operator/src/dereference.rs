@@ -219,6 +219,8 @@ async fn read_named_secrets(
     }
     wanted.extend(ClusterLogin::ALL.iter().filter_map(|login| login.source(spec)).map(|it| it.name.clone()));
     wanted.extend(spec.backup.as_ref().and_then(api::Backup::own_volume).map(|_| names::repository(cluster)));
+    let without_key = spec.backup.as_ref().and_then(api::Backup::store_without_key);
+    wanted.extend(without_key.map(|_| names::backup_key_secret(cluster)));
     let mut found = BTreeMap::new();
     for name in wanted {
         found.extend(calls.get(namespace, &name).await?.map(|secret| (name, secret)));

@@ -30,6 +30,7 @@ use crate::{
 };
 
 mod backup;
+pub mod backup_key;
 pub mod choices;
 pub mod cluster;
 mod dns_names;
@@ -37,6 +38,7 @@ mod fixed_fields;
 pub mod growth;
 pub mod image_update;
 mod import;
+mod ineffective;
 pub mod maintenance_windows;
 mod major_upgrade;
 pub mod memory;
@@ -80,7 +82,10 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
                 .map_err(SpecRefusal::Site)?;
             Ok(cluster)
         })
-        .map(|cluster| crate::site::departure::keep_in_force(observed, cluster));
+        .map(|cluster| crate::site::departure::keep_in_force(observed, cluster))
+        .and_then(|cluster| backup_key::check(observed, &cluster.spec).map(|()| cluster))
+        .and_then(|cluster| ineffective::check(observed).map(|()| cluster))
+        .map(|cluster| restore_source::without_stale_acceptance(observed, cluster));
     let ready = observed.facts.members.values().filter(|it| it.pool == PoolId::Default && it.ready);
     let cluster =
         cluster.map(|cluster| with_volume_sizes(observed, cluster)).map(|cluster| ValidatedCluster {

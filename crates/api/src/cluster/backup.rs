@@ -96,6 +96,11 @@ pub enum BackupType {
 }
 
 impl Backup {
+    /// The first repository in an object store that names no `encryptionSecret`.
+    pub fn store_without_key(&self) -> Option<&Repository> {
+        self.repositories.iter().find(|it| it.volume.is_none() && it.encryption_secret.is_none())
+    }
+
     /// Whether the cluster writes to at least one repository.
     pub fn is_written(&self) -> bool {
         self.written().next().is_some()
@@ -182,9 +187,9 @@ pub struct Repository {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub volume: Option<Volume>,
 
-    /// Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
-    /// left out, the operator generates the immutable Secret `<cluster>-backup-key`. Keep a copy of the
-    /// passphrase outside this Kubernetes cluster, because every restore needs it.
+    /// Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. An
+    /// object store needs it. Keep a copy of the passphrase outside this Kubernetes cluster, because every
+    /// restore needs it. For a `volume`, the operator otherwise generates the immutable Secret `<cluster>-backup-key`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub encryption_secret: Option<String>,

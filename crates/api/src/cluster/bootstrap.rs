@@ -24,7 +24,7 @@ pub struct Bootstrap {
     pub init: Init,
 
     /// Restores the data of another cluster from its backups. If data is restored, `init` only provides the
-    /// role name and the database name for the Secret `<cluster>-app`.
+    /// role name and the database name for the Secret `<cluster>-app`. So `init.sql` needs `optional`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub restore: Option<Restore>,
 

@@ -22,7 +22,8 @@ pub struct Update {
     pub maintenance_windows: Vec<String>,
 
     /// An image, by its whole name, that is rolled out even if it changes the version of a collation in use.
-    /// Indexes can then miss rows and admit duplicates until you rebuild them.
+    /// A restore into that image rebuilds no indexes. They can then miss rows and admit duplicates until you
+    /// rebuild them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512))]
     pub accept_collation_change_of: Option<String>,

@@ -1,4 +1,4 @@
-//! Creates the encryption key of the backups once, and notices its loss.
+//! Creates the encryption key of a backup volume once, and notices its loss.
 //!
 //! Another key would open no backup, and would be in the way of the user's copy. So the members' volume claims
 //! note that there has been a key. They live as long as the data that is backed up to the same directory.
@@ -10,12 +10,11 @@ use kubernetes::Calls;
 
 use super::{Applier, ApplyError, common_metadata, retained_objects::add_annotations};
 use crate::{
-    build::backup, dereference::ObservedCluster, ownership::has_cluster_label,
-    validate::cluster::ValidatedCluster,
+    build::backup,
+    dereference::ObservedCluster,
+    ownership::has_cluster_label,
+    validate::{backup_key::KEY_NOTE, cluster::ValidatedCluster},
 };
-
-/// An annotation on volume claims, with the name of the key's Secret.
-const KEY_NOTE: &str = "matriarch.dev/backup-key";
 
 /// Sets `is_lost` before any write can fail. Writes nothing without `cluster`, the spec that is in force.
 pub(super) async fn check_or_create(

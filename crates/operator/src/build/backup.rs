@@ -16,7 +16,7 @@ use super::{
     metadata, rbac,
     secrets::{bytes, random_password},
 };
-use crate::validate::cluster::ValidatedCluster;
+use crate::validate::{backup_key::FOR_VOLUME, cluster::ValidatedCluster};
 
 /// Returns `spec.backup` for the members' settings. If a repository has no `encryptionSecret`, that field is
 /// set to the name of the Secret from [`key_secret`].
@@ -30,12 +30,20 @@ pub fn settings(cluster: &ValidatedCluster) -> Option<Backup> {
     Some(backup)
 }
 
-/// Builds a Secret with a new encryption key, or `None` if the user names a key for every repository.
+/// Builds a Secret with a new encryption key, if a repository on a volume names none.
+///
+/// A Secret that an object store names is the user's to create, even if it has the same name.
 pub fn key_secret(cluster: &ValidatedCluster) -> Option<Secret> {
     let backup = cluster.spec.backup.as_ref()?;
-    backup.repositories.iter().find(|repository| repository.encryption_secret.is_none())?;
+    let name = names::backup_key_secret(&cluster.name);
+    let users = backup.repositories.iter();
+    let mut users = users.filter(|it| it.encryption_secret.as_ref().is_none_or(|named| *named == name));
+    if users.clone().any(|it| it.volume.is_none()) || users.all(|it| it.encryption_secret.is_some()) {
+        return None;
+    }
     let data = bytes([(PASSPHRASE, random_password())]);
-    let metadata = metadata::retained(cluster, names::backup_key_secret(&cluster.name));
+    let mut metadata = metadata::retained(cluster, name);
+    metadata.annotations.get_or_insert_default().insert(FOR_VOLUME.to_owned(), "true".to_owned());
     let type_ = Some("Opaque".to_owned());
     Some(Secret { metadata, data: Some(data), immutable: Some(true), type_, ..Secret::default() })
 }

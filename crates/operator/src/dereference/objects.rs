@@ -42,8 +42,8 @@ pub struct ObservedObjects {
     pub superuser: Option<Secret>,
     /// The Secret with the application's password.
     pub app: Option<Secret>,
-    /// Optional Secrets, by name: those that the spec names for `tls` and for passwords, and the Secret of the
-    /// pgBackRest server that stores the cluster's backups on a volume.
+    /// Optional Secrets, by name: those that the spec names for `tls` and for passwords, the Secret of the
+    /// pgBackRest server that stores the cluster's backups on a volume, and the generated key of an object store.
     pub named_secrets: BTreeMap<String, Secret>,
     /// The cluster whose backups are restored. Fetched only while the new cluster has no data.
     pub restore_source: Option<Box<api::PostgresCluster>>,

@@ -287,6 +287,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
                         .as_ref()
                         .is_none_or(|it| it.oldest_agent().supports(api::Capability::SafeDefaults))
                 }),
+                crate::validate::backup_key::find_warning(inputs.observed),
                 memory::find_warning(spec, nodes),
                 clear_text_warning(spec),
                 probe_warning(inputs.observed),

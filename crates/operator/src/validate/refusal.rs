@@ -6,7 +6,7 @@ use api::{
     parameters::{self, hba},
 };
 
-use super::{maintenance_windows::WindowError, pool::PoolRefusal};
+use super::{backup_key::KeyAdvice, maintenance_windows::WindowError, pool::PoolRefusal};
 use crate::dereference::pool_objects::TakenName;
 
 /// Users see these messages in the condition `SpecValid` and in an Event.
@@ -96,6 +96,12 @@ pub enum SpecRefusal {
     RepositoryName(String),
     #[error("backup.repositories: {0} and {1} would write the same files; give one another bucket or prefix")]
     RepositoryLocation(String, String),
+    #[error(
+        "backup.repositories: {repository} is in an object store, so it needs encryptionSecret; {advice}"
+    )]
+    UnnamedKey { repository: String, advice: KeyAdvice },
+    #[error("{field}: {why}")]
+    Ineffective { field: String, why: &'static str },
     #[error("bootstrap.restore.cluster: the PostgresCluster {name} {why}")]
     RestoreSource { name: String, why: &'static str },
     #[error("bootstrap.restore.backup: the PostgresBackup {name} {why}")]

@@ -10,7 +10,7 @@ use api::{
 use k8s_openapi::api::core::v1::PodSpec;
 use kube::ResourceExt as _;
 
-use super::refusal::SpecRefusal;
+use super::{cluster::ValidatedCluster, refusal::SpecRefusal};
 use crate::dereference::ObservedCluster;
 
 /// Returns a copy of the cluster. If the cluster is to be restored from another PostgresCluster (the source),
@@ -67,6 +67,17 @@ pub(super) fn ignored_backups(cluster: &PostgresCluster) -> Option<String> {
         return Some(ALL_BACKUPS.to_owned());
     }
     annotations.get(labels::IGNORE_BACKUPS).cloned()
+}
+
+/// A restoring member does not know its image, and takes any accepted change of collations for its own.
+pub(super) fn without_stale_acceptance(
+    observed: &ObservedCluster,
+    mut cluster: ValidatedCluster,
+) -> ValidatedCluster {
+    if !observed.has_data() {
+        cluster.spec.update.accept_collation_change_of.take_if(|accepted| *accepted != cluster.image);
+    }
+    cluster
 }
 
 fn find_repository<'a>(

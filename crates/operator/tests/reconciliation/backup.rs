@@ -53,13 +53,7 @@ fn members_read_the_secrets_of_their_repositories_and_no_others() {
 }
 
 #[test]
-fn a_key_is_made_unless_the_user_has_one() {
-    assert!(backup::key_secret(&accepted("")).is_none());
-    let key = backup::key_secret(&accepted(BACKUP)).unwrap();
-    assert_eq!(key.metadata.owner_references, None, "it stays when the cluster is deleted");
-    assert!(key.data.unwrap()["passphrase"].0.len() >= 32);
-    let own = accepted(&BACKUP.replace("name: main,", "name: main, encryptionSecret: mine,"));
-    assert!(backup::key_secret(&own).is_none());
+fn members_get_the_name_of_the_generated_key() {
     let repository = plain_settings(&accepted(BACKUP)).backup.unwrap().repositories.remove(0);
     assert_eq!(repository.encryption_secret.as_deref(), Some("pg-backup-key"));
 }

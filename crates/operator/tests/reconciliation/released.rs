@@ -67,6 +67,12 @@ fn found(folder: &Path) -> ValidatedCluster {
         stateful_set: Some(stateful_set),
         settings: Some(read(&folder.join("configmap-settings.json"))),
         templates: Some(read(&folder.join("configmap-template.json"))),
+        // The samples leave out the key that their release has generated for the backups.
+        named_secrets: [(
+            names::backup_key_secret(cluster.metadata.name.as_deref().unwrap()),
+            Secret::default(),
+        )]
+        .into(),
         ..nothing()
     };
     validate(&observed_at(Timestamp::now(), &cluster, &observed), &defaults).cluster.unwrap()

@@ -124,7 +124,9 @@ fn abandoned_wal_and_a_silent_original_leave_a_restore_in_doubt() {
 
 #[test]
 fn a_postgres_backup_is_restored_by_its_name() {
-    let repository = |name| format!("{{name: {name}, gcs: {{bucket: {name}, credentialsSecret: key}}}}");
+    let repository = |name| {
+        format!("{{name: {name}, encryptionSecret: key, gcs: {{bucket: {name}, credentialsSecret: key}}}}")
+    };
     let source = PostgresCluster {
         status: parse(json!({"backup": {"clusterUid": "first"}})),
         ..with_spec(&format!("  backup: {{repositories: [{}, {}]}}", repository("main"), repository("far")))

@@ -49,7 +49,12 @@ async fn backups_are_shown_and_requests_passed_on() {
     let (world, operator) = cluster_without_agents("backups").await;
     drop(operator);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
-    world.edit("pg", json!({"backup": {"repositories": [{"name": "main", "s3": s3}]}})).await;
+    world
+        .edit(
+            "pg",
+            json!({"backup": {"repositories": [{"name": "main", "encryptionSecret": "key", "s3": s3}]}}),
+        )
+        .await;
     let objects = world.api::<PostgresBackup>();
     let asked = objects.create(&PostParams::default(), &request("now")).await.unwrap();
     let context = context(&world).await;

@@ -44,7 +44,7 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     drop(operator);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
     let drill = json!({"cron": "0 * * * *", "sql": ["select true"]});
-    let spec = json!({"backup": {"repositories": [{"name": "main", "s3": s3}], "restoreDrill": drill}});
+    let spec = json!({"backup": {"repositories": [{"name": "main", "encryptionSecret": "key", "s3": s3}], "restoreDrill": drill}});
     world.edit("pg", spec).await;
     world.edit("pg", json!({"commonMetadata": {"labels": {"team": "shop"}}})).await;
     let last = json!({"name": "a", "finishedAt": "2026-12-24T00:00:00Z", "size": 1, "engineVersion": "2"});
@@ -100,7 +100,7 @@ async fn a_refused_backup_object_holds_up_no_drill() {
     let (world, operator) = cluster_without_agents("drills-refused").await;
     drop(operator);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
-    let backup = json!({"repositories": [{"name": "main", "s3": s3}], "restoreDrill": {"cron": "0 * * * *"}});
+    let backup = json!({"repositories": [{"name": "main", "encryptionSecret": "key", "s3": s3}], "restoreDrill": {"cron": "0 * * * *"}});
     world.edit("pg", json!({"backup": backup})).await;
     let last = json!({"name": "a", "finishedAt": "2026-12-24T00:00:00Z", "size": 1, "engineVersion": "2"});
     // The API server refuses an object that is named after this backup.

@@ -152,7 +152,12 @@ async fn a_backup_is_done_or_has_failed_for_good() {
     let (world, operator) = cluster_without_agents("health-backups").await;
     operator.kill();
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
-    world.edit("pg", json!({"backup": {"repositories": [{"name": "main", "s3": s3}]}})).await;
+    world
+        .edit(
+            "pg",
+            json!({"backup": {"repositories": [{"name": "main", "encryptionSecret": "key", "s3": s3}]}}),
+        )
+        .await;
     create(&world, &BACKUP, "good", json!({})).await;
     create(&world, &BACKUP, "bad", json!({})).await;
     let stored = json!({

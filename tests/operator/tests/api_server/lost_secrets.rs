@@ -3,6 +3,7 @@
 use serde_json::{Value, json};
 
 use crate::adoption::wait_for_warning;
+use crate::fake_agents::FakeAgents;
 use crate::fixtures::{settled_cluster, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
@@ -12,9 +13,42 @@ const KEY: &str = "pg-backup-key";
 
 fn spec() -> Value {
     let mut spec = spec_with_instances(1);
+    spec["backup"] = json!({"repositories": [{"name": "main", "volume": {"size": "1Gi"}}]});
+    spec
+}
+
+fn spec_with_bucket() -> Value {
+    let mut spec = spec_with_instances(1);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
     spec["backup"] = json!({"repositories": [{"name": "main", "s3": s3}]});
     spec
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn no_key_is_generated_for_a_bucket_but_an_earlier_one_goes_on() {
+    let world = OperatorWorld::new("bucket-key").await;
+    let _operator = TestOperator::start(&world).await;
+    let _agents = FakeAgents::start(&world, "pg");
+    world.create("pg", spec_with_bucket()).await;
+    world.wait_for_condition("pg", "SpecValid", "False", &["encryptionSecret", "openssl rand"]).await;
+    assert!(world.get(&SECRET, KEY).await.is_none(), "the operator has made up the only key");
+
+    let labels = api::names::labels::of_cluster("pg");
+    let key = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": KEY, "labels": labels},
+        "stringData": {"passphrase": "of-an-earlier-release"}});
+    world.create_object(&SECRET, key).await;
+    for _ in 0..2 {
+        world.delete(&CLUSTER, "pg").await;
+        world.wait_until_gone(&CLUSTER, "pg").await;
+        world.create("pg", spec_with_bucket()).await;
+        world.wait_until_healthy("pg").await;
+        world.wait_for_condition("pg", "SpecValid", "True", &["names no encryptionSecret"]).await;
+    }
+
+    world.delete(&SECRET, KEY).await;
+    world.wait_for_condition("pg", "SpecValid", "False", &["your saved key"]).await;
+    wait_for_loss(&world).await;
 }
 
 async fn wait_for_loss(world: &OperatorWorld) {

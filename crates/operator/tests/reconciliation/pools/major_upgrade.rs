@@ -278,7 +278,7 @@ fn a_shadow_that_was_held_meanwhile_keeps_the_old_version_until_it_is_released()
 #[test]
 fn next_stays_until_the_first_backup_ends_or_fails() {
     let mut it = Model::prepared(&json!([]));
-    it.edit(&json!({"backup": {"repositories": [{"name": "main", "gcs": {"bucket": "b", "credentialsSecret": "k"}}]}}));
+    it.edit(&json!({"backup": {"repositories": [{"name": "main", "encryptionSecret": "k", "gcs": {"bucket": "b", "credentialsSecret": "k"}}]}}));
     it.settle();
     it.commit();
     it.report(json!({"finished": 18}));

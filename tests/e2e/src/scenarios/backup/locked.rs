@@ -32,6 +32,8 @@ pub(crate) async fn restore_deleted_backups(world: &E2eWorld) -> Result<()> {
     store.create_member(manual.take_block("s3:ListBucketVersions")?).await?;
     let keys = json!({"AWS_ACCESS_KEY_ID": "member", "AWS_SECRET_ACCESS_KEY": PASSWORD});
     set_secret(world, &namespace, "pg-s3", &keys).await?;
+    let key = "pg-backup-key";
+    set_secret(world, &namespace, key, &json!({"passphrase": "only-for-tests"})).await?;
 
     let mut rescue = manual.yaml("repositoryAsOf")?;
     let on_the_rig = json!({"endpoint": format!("{SERVER}:7070"), "region": "us-east-1", "pathStyle": true, "plainHttp": true});
@@ -40,7 +42,10 @@ pub(crate) async fn restore_deleted_backups(world: &E2eWorld) -> Result<()> {
     let s3 = &rescue["spec"]["backup"]["repositories"][0]["s3"];
     let mut unversioned = s3.clone();
     merge(&mut unversioned, &json!({"bucket": "plain", "credentialsSecret": SERVER}));
-    let repositories = json!([{"name": "main", "s3": s3}, {"name": "plain", "s3": unversioned}]);
+    let repositories = json!([
+        {"name": "main", "encryptionSecret": key, "s3": s3},
+        {"name": "plain", "encryptionSecret": key, "s3": unversioned},
+    ]);
     let too_early = Timestamp::now();
     let manifest = json!({"spec": {"instances": 1, "backup": {"repositories": repositories}}});
     let original = Cluster::minimal(world, &namespace, &manifest).await?;

@@ -36,11 +36,11 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     let home = world.namespace("backup-manual").await?;
     set_secret(world, &home, "ca", &authority).await?;
     manual.run(&home, "create secret generic pg-s3").await?;
+    manual.run(&home, "> pg-backup-key.txt").await?;
     let change = on_the_rig(manual.yaml("credentialsSecret: pg-s3")?);
     let cluster = Cluster::minimal(world, &home, &change).await?;
     cluster.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
     manual.run(&home, "condition=BackupHealthy").await?;
-    manual.run(&home, "> pg-backup-key.txt").await?;
     let tables = "SET ROLE app; CREATE TABLE kept AS SELECT 1 AS a; CREATE VIEW orders AS TABLE kept";
     sql(world, &cluster, tables).await?;
     let request: api::PostgresBackup = serde_json::from_value(manual.yaml("kind: PostgresBackup")?)?;

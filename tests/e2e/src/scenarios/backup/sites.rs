@@ -70,8 +70,9 @@ async fn set_up(
     credentials["ca.crt"] = store::start(world, &home).await?.into();
     set_secret(world, &away, "s3", &credentials).await?;
     let mut manifest = manifest_for_rig(manual, &home, instances)?;
-    // The reader's cluster has one repository, with a generated key.
-    let main = json!({"name": "main", "s3": manifest["spec"]["backup"]["repositories"][0]["s3"]});
+    // The reader's cluster has one repository, and its key.
+    set_secret(world, &home, "pg-backup-key", &json!({"passphrase": "only-for-tests"})).await?;
+    let main = manifest["spec"]["backup"]["repositories"][0].clone();
     let before = json!({"spec": {"instances": instances, "durability": {"whenShort": "block"},
         "backup": {"repositories": [main]}}});
     let east = Cluster::minimal(world, &home, &before).await?;
