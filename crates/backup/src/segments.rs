@@ -39,7 +39,7 @@ impl PgBackRest {
         segment: &str,
     ) -> Result<BTreeMap<String, ArchivedSegment>, Error> {
         let directory = segment.get(..DIRECTORY_NAME).unwrap_or(segment);
-        let files = self.list_tree(Some(&format!("{}/{directory}", archive_directory(info)))).await?;
+        let files = self.list_entries(Some(&format!("{}/{directory}", archive_directory(info)))).await?;
         let segments = files.into_iter().filter_map(|(file, entry)| {
             let checksum = file.split(['-', '.']).nth(1)?.to_owned();
             Some((segment_of(&file)?, ArchivedSegment { checksum, archived_at: entry.time }))

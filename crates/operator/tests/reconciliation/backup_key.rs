@@ -36,7 +36,7 @@ fn an_object_store_without_a_key_is_refused_with_the_command_that_makes_one() {
         "{name: main, gcs: {bucket: b, credentialsSecret: keys}}",
         "{name: main, azure: {account: a, container: c, credentialsSecret: keys}}",
     ] {
-        for objects in [nothing(), healthy()] {
+        for objects in [nothing, healthy].iter().map(|make| make()) {
             let why = refusal(&backup(&[VOLUME, store]), &objects).expect(store);
             for words in
                 ["main", "openssl rand", "create secret generic pg-backup-key -n shop", "keep a copy"]
@@ -54,11 +54,9 @@ fn a_cluster_that_may_have_backups_is_asked_for_the_saved_key() {
         json!({"metadata": {"name": "pgdata-pg-0", "annotations": {"matriarch.dev/backup-key": KEY}}});
     let restores =
         format!("{}\n  bootstrap: {{restore: {{repository: local}}}}", backup(&[&named(VOLUME), BUCKET]));
-    for (spec, objects) in [
-        (backup(&[BUCKET]), ObservedObjects { claims: vec![parse(claim)], ..healthy() }),
-        (restores, nothing()),
-    ] {
-        let why = refusal(&spec, &objects).expect(&spec);
+    let with_volume = ObservedObjects { claims: vec![parse(claim)], ..healthy() };
+    for (spec, objects) in [(backup(&[BUCKET]), &with_volume), (restores, &nothing())] {
+        let why = refusal(&spec, objects).expect(&spec);
         assert!(why.contains("your saved key") && !why.contains("openssl"), "{why}");
     }
 }
@@ -66,7 +64,7 @@ fn a_cluster_that_may_have_backups_is_asked_for_the_saved_key() {
 /// The cluster without data is one that is created again, as after a restore in place.
 #[test]
 fn the_key_of_an_earlier_release_goes_on_with_a_warning() {
-    for objects in [healthy(), nothing()] {
+    for objects in [healthy, nothing].iter().map(|make| make()) {
         let objects = with_key(Secret::default(), objects);
         assert_eq!(refusal(&backup(&[BUCKET]), &objects), None);
         for (repository, warns) in [(BUCKET.to_owned(), true), (named(BUCKET), false)] {

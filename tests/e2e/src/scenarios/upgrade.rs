@@ -48,12 +48,7 @@ async fn change_versions(
     let mut earlier = json!({"image": {"tag": "earlier", "digest": null}, "postgresImages": {"19": null}});
     release.install(world, tree, &earlier).await?;
     let definition = std::fs::read_to_string(tree.join("crds/postgresclusters.yaml"))?;
-    // Only the last release is tried with backups.
-    let backup = if definition.contains("repositoryAsOf") {
-        Some(generated_key::start_store(world, namespace).await?)
-    } else {
-        None
-    };
+    let backup = provide_backup(world, namespace, &definition).await?;
     let backup_of = |name: &str| backup.as_ref().filter(|_| name == "pg");
     let mut running = Vec::new();
     for (name, instances) in [("pg", 3), ("pair", 2), ("single", 1)] {
@@ -154,6 +149,14 @@ async fn change_versions(
         client.finish(world, &cluster).await?;
     }
     Ok(())
+}
+
+/// Returns a `spec.backup` if `definition` is the CRD of 0.2.0 or later. Earlier releases run without backups.
+async fn provide_backup(world: &E2eWorld, namespace: &str, definition: &str) -> Result<Option<Value>> {
+    if !definition.contains("repositoryAsOf") {
+        return Ok(None);
+    }
+    generated_key::start_store(world, namespace).await.map(Some)
 }
 
 async fn apply_manifest(
