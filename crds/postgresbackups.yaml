@@ -177,8 +177,8 @@ spec:
                 type: object
               clusterUid:
                 description: |-
-                  The directory in the repository that holds a requested backup. A major upgrade begins another one, and
-                  so does a site's takeover. With `spec.site`, scheduled backups have this field too.
+                  The directory in the repository that holds the backup. A restore, a major upgrade and a site's takeover
+                  each begin another one.
                 maxLength: 63
                 type: string
               conditions:

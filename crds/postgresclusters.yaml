@@ -212,9 +212,9 @@ spec:
                             rule: '!has(self.identity) || !has(self.plainHttp) || !self.plainHttp'
                         encryptionSecret:
                           description: |-
-                            Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. When
-                            left out, the operator generates the immutable Secret `<cluster>-backup-key`. Keep a copy of the
-                            passphrase outside this Kubernetes cluster, because every restore needs it.
+                            Secret with the key `passphrase`, which is used to encrypt all data before it leaves the members. An
+                            object store needs it. Keep a copy of the passphrase outside this Kubernetes cluster, because every
+                            restore needs it. For a `volume`, the operator otherwise generates the immutable Secret `<cluster>-backup-key`.
                           maxLength: 253
                           minLength: 1
                           type: string
@@ -563,6 +563,11 @@ spec:
                       shows one moment, so applications must stop writing first. Existing data and an optional restore take
                       precedence.
                     properties:
+                      acceptMissingWrites:
+                        description: |-
+                          Opens the copy although the source was written to during the import, as in a rehearsal. Setting it does
+                          not begin a new attempt.
+                        type: boolean
                       databases:
                         description: The databases to copy. One of them must become `init.database`, which is the only one by default.
                         items:
@@ -665,6 +670,16 @@ spec:
                         maxLength: 253
                         minLength: 1
                         type: string
+                      trustRoles:
+                        description: |-
+                          Roles of the source whose functions and constraints may run as superuser during the copy. Such code of
+                          other roles is an obstacle, unless they are superusers or `postgres`.
+                        items:
+                          maxLength: 63
+                          minLength: 1
+                          type: string
+                        maxItems: 256
+                        type: array
                       user:
                         description: The role that reads the source. It needs to read all tables, but need not be a superuser.
                         maxLength: 63
@@ -825,7 +840,7 @@ spec:
                   restore:
                     description: |-
                       Restores the data of another cluster from its backups. If data is restored, `init` only provides the
-                      role name and the database name for the Secret `<cluster>-app`.
+                      role name and the database name for the Secret `<cluster>-app`. So `init.sql` needs `optional`.
                     properties:
                       allowMissingDatabase:
                         description: |-
@@ -3982,7 +3997,8 @@ spec:
                   acceptCollationChangeOf:
                     description: |-
                       An image, by its whole name, that is rolled out even if it changes the version of a collation in use.
-                      Indexes can then miss rows and admit duplicates until you rebuild them.
+                      A restore into that image rebuilds no indexes. They can then miss rows and admit duplicates until you
+                      rebuild them.
                     maxLength: 512
                     minLength: 1
                     type: string
@@ -4034,8 +4050,8 @@ spec:
                         type: integer
                       trustRoles:
                         description: |-
-                          Roles whose functions and domains may run as the superuser in the upgrade and its check. Needed only if
-                          other namespaces share the cluster.
+                          Roles whose functions and domains may run as the superuser in the upgrade and its check. The obstacle
+                          `UntrustedCode` names the roles that need this.
                         items:
                           maxLength: 63
                           minLength: 1
@@ -5013,6 +5029,19 @@ spec:
                 - agentImage
                 - version
                 type: object
+              podCheck:
+                description: Whether the members' pods could be created again.
+                properties:
+                  obstacle:
+                    description: Why a new pod could not start, and what to do.
+                    maxLength: 1024
+                    type: string
+                  request:
+                    default: ''
+                    description: The value that the annotation `matriarch.dev/check-pods` had at this check, or empty.
+                    maxLength: 1024
+                    type: string
+                type: object
               proxies:
                 description: The revisions of the session proxies that the leader hears. Written by the leader's agent, from revision 3 on.
                 properties:
@@ -5150,6 +5179,19 @@ spec:
                   collationChange:
                     description: The collations that had another version in the image than in the restored data, and their indexes.
                     maxLength: 1024
+                    type: string
+                  deactivatedCronJobs:
+                    description: The IDs of the jobs of `pg_cron` that were deactivated, because the original runs them. At most 100.
+                    items:
+                      format: int64
+                      type: integer
+                    maxItems: 100
+                    type: array
+                  doubtfulRepository:
+                    description: |-
+                      Another repository of the spec that may have later writes than the data: it did not answer, or its archive
+                      reaches further.
+                    maxLength: 63
                     type: string
                   end:
                     description: Why a restore ended where it did.
