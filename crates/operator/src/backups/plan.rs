@@ -270,7 +270,9 @@ fn object_for(
         ..ObjectMeta::default()
     };
     cluster.spec.common_metadata.add_to(&mut metadata);
-    PostgresBackup { metadata, spec, status: Some(completed(repository, backup)) }
+    let cluster_uid = cluster.status.as_ref().and_then(|it| Some(it.backup.as_ref()?.cluster_uid.clone()));
+    let status = PostgresBackupStatus { cluster_uid, ..completed(repository, backup) };
+    PostgresBackup { metadata, spec, status: Some(status) }
 }
 
 #[cfg(test)]
