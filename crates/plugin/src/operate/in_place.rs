@@ -9,6 +9,7 @@ mod journal;
 mod kept;
 mod manifest;
 mod original;
+mod pods;
 mod present;
 mod putting_back;
 mod rehearsal;
@@ -20,13 +21,13 @@ mod warning;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, anyhow, bail, ensure};
 use api::{PostgresCluster, volume_deletion};
 use kube::ResourceExt as _;
 
 use self::journal::{Journal, Kinship, Place, Request, Stage};
 use super::directories;
-use super::follow::{Progress, follow_or_advise};
+use super::follow::{Progress, StallWatch, follow_or_advise};
 use crate::connection::Connection;
 use crate::outcome::Outcome;
 use crate::rights::CallError;
@@ -178,10 +179,19 @@ async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outco
     let what = format!("the restore of {}", place.name);
     let if_left = format!("{what} goes on only when you repeat this command");
     let mut failing_since = None;
+    let mut stop_watch = StallWatch::default();
     follow_or_advise(&what, &if_left, arguments.operation.waiting, async || {
         let mut journal = place.journal().await?;
         let mut before = journal.clone();
         let mut result = Box::pin(take_step(&mut journal)).await;
+        if before.state.stage == Stage::JudgeStop {
+            result = result.and_then(|progress| match stop_watch.check(progress) {
+                Progress::Stalled(state) => {
+                    Err(anyhow!("the stop of {} makes no progress ({state})", place.name))
+                }
+                progress => Ok(progress),
+            });
+        }
         // A cluster must not stay stopped because of a refusal that no repetition ends. Writing the journal as it was
         // read fails if another command has gone on meanwhile.
         if let Err(error) = &result
@@ -211,7 +221,7 @@ async fn take_step(journal: &mut Journal) -> Result<Progress> {
         Stage::Rehearse => Box::pin(rehearsal::advance(journal)).await,
         Stage::Confirm => rehearsal::conclude(journal).await,
         Stage::Prepare => Box::pin(stopping::prepare(journal)).await,
-        Stage::Stop => stopping::stop(journal).await,
+        Stage::Stop => Box::pin(stopping::stop(journal)).await,
         Stage::JudgeStop => Box::pin(stopping::judge(journal)).await,
         Stage::Delete => Box::pin(deletion::advance(journal)).await,
         Stage::Create => Box::pin(restoration::create(journal)).await,

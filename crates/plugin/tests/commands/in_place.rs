@@ -273,6 +273,33 @@ fn a_failed_rehearsal_keeps_the_data_despite_the_flag() {
     assert!(world.deleted_claims().is_empty());
 }
 
+fn add_pod_on_lost_node(objects: &mut Objects) {
+    let conditions =
+        json!([{"type": "Ready", "status": "False"}, {"type": "ContainersReady", "status": "True"}]);
+    let metadata = json!({"name": "pg-1", "labels": {labels::CLUSTER: "pg", labels::POOL: "default"}});
+    let spec = json!({"nodeName": "n3", "containers": []});
+    objects.insert("pods", json!({"metadata": metadata, "spec": spec, "status": {"conditions": conditions}}));
+}
+
+#[test]
+fn a_pod_on_a_lost_node_never_leaves_the_cluster_stopped() {
+    let world = World::new(&json!({}), |_| {});
+    add_pod_on_lost_node(&mut world.store().objects);
+    for flags in ["", "--no-rehearsal"] {
+        world.restore(1, flags, "kubectl taint node n3");
+        world.assert_untouched();
+    }
+
+    let world = World::new(&json!({}), |objects| {
+        if objects.all[CLUSTER]["spec"]["instances"] == 0 {
+            add_pod_on_lost_node(objects);
+        }
+    });
+    assert!(world.restore(1, "--no-rehearsal", "kubectl taint node n3").contains("starting pg again"));
+    assert_eq!(world.store().objects.all[CLUSTER]["spec"]["instances"], 2);
+    assert!(world.deleted_claims().is_empty());
+}
+
 #[test]
 fn a_released_journal_is_continued() {
     let text = std::fs::read_to_string("../../tests/released/v6/journals/deleting/restore.json").unwrap();

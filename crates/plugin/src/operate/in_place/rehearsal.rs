@@ -15,7 +15,7 @@ use serde_json::json;
 
 use super::journal::{Journal, Stage, deletion_of};
 use super::original::{self, Original};
-use super::{is_deleted, is_made_for, source, volumes};
+use super::{is_deleted, is_made_for, pods, source, volumes};
 use crate::members;
 use crate::operate::follow::Progress;
 use crate::operate::restore;
@@ -28,7 +28,7 @@ async fn find(journal: &Journal) -> Result<Option<PostgresCluster>, CallError> {
 
 pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
     let cluster = journal.old_cluster().await?.object;
-    let Some(temporary) = find(journal).await? else { return create(journal, &cluster).await };
+    let Some(temporary) = find(journal).await? else { return Box::pin(create(journal, &cluster)).await };
     let name = temporary.name_any();
     if is_deleted(&temporary) {
         return Ok(Progress::Running(format!("waiting until the former {name} is gone")));
@@ -69,6 +69,8 @@ async fn create(journal: &Journal, cluster: &PostgresCluster) -> Result<Progress
         return Ok(progress);
     }
     volumes::ensure_deletable(journal, cluster).await?;
+    let member_pods = place.handle(cluster.clone()).pods().await?;
+    pods::ensure_stoppable(&member_pods)?;
     // The temporary cluster would adopt what a former one has left, and then delete it.
     let claims = original::list_claims(place, &name).await?;
     let lease = Right("get leases").call(place.api::<Lease>().get_opt(&names::lease(&name))).await?;

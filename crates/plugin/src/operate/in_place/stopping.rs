@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::journal::{Journal, Stage};
 use super::original::Original;
-use super::{checks, deletion, is_deleted, manifest, present, rehearsal, source, volumes};
+use super::{checks, deletion, is_deleted, manifest, pods, present, rehearsal, source, volumes};
 use crate::operate::follow::Progress;
 use crate::rights::Right;
 
@@ -67,6 +67,7 @@ pub(super) async fn stop(journal: &mut Journal) -> Result<Progress> {
         journal.original()?.edits_until(&cluster.object) == Some(0),
         "somebody has edited or started {name} meanwhile"
     );
+    pods::ensure_stoppable(&cluster.pods().await?)?;
     let annotations = json!({INSTANCES_BEFORE_STOP: instances.to_string()});
     let metadata = json!({"annotations": annotations, "resourceVersion": cluster.object.resource_version()});
     cluster.patch(json!({"metadata": metadata, "spec": {"instances": 0}})).await?;
@@ -77,6 +78,8 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     let handle = journal.old_cluster().await?;
     let cluster = &handle.object;
     ensure_only_stopped(journal, cluster)?;
+    let remaining = handle.pods().await?;
+    pods::ensure_stoppable(&remaining)?;
     match Progress::of_obstacle(cluster) {
         Some(Progress::Failed(why)) => bail!(why),
         Some(progress) => return Ok(progress),
@@ -84,8 +87,14 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     }
     // The operator reports this phase after the last pod, which has written its report before it ended.
     let is_stopped = cluster.status.as_ref().is_some_and(|it| it.phase == Some(Phase::Stopped));
-    if !is_stopped || !handle.pods().await?.is_empty() {
-        return Ok(Progress::of_condition(cluster, types::PROGRESSING));
+    if !is_stopped || !remaining.is_empty() {
+        // A primary may archive for its whole grace period, so that time must not count as a stall.
+        return Ok(
+            match (Progress::of_condition(cluster, types::PROGRESSING), pods::describe_grace(&remaining)) {
+                (Progress::Running(state), Some(grace)) => Progress::Running(format!("{state}; {grace}")),
+                (progress, _) => progress,
+            },
+        );
     }
     let cluster = &journal.old_cluster().await?.object;
     ensure_only_stopped(journal, cluster)?;
