@@ -113,7 +113,10 @@ async fn confirm(mut journal: Journal, arguments: &cli::Restore) -> Result<()> {
     let mut warning = warning::compose(&cluster, &journal.target()).await;
     if journal.state.allows_data_loss {
         let mut claims = original::list_claims(&journal.place, &journal.place.name).await?;
-        claims.retain(|claim| volume_deletion::keeps_diverged_wal(claim, &cluster.object, false));
+        claims.retain(|claim| {
+            volume_deletion::keeps_diverged_wal(claim, &cluster.object, false)
+                || volumes::may_hide_wal(claim, &cluster.object)
+        });
         journal.state.given_up_wal = claims.iter().filter_map(kube::ResourceExt::uid).collect();
         warning = format!("{warning} {}", warning::describe_loss(&claims));
     }

@@ -301,6 +301,16 @@ fn a_pod_on_a_lost_node_never_leaves_the_cluster_stopped() {
 }
 
 #[test]
+fn a_former_primary_that_has_not_rejoined_needs_the_flag() {
+    // The claims are created now, and only those from before the failover count.
+    let failover = json!({"from": "pg-1", "to": "pg-0", "reason": "", "at": "2100-01-01T00:00:00Z"});
+    let world = World::new(&json!({"status": {"lastFailover": failover}}), |_| {});
+    world.restore(1, "", "let pg-1 run again, or pass --allow-data-loss");
+    world.assert_untouched();
+    world.restore(0, "--allow-data-loss", "the diverged WAL of pg-1");
+}
+
+#[test]
 fn a_released_journal_is_continued() {
     let text = std::fs::read_to_string("../../tests/released/v6/journals/deleting/restore.json").unwrap();
     let mut state: Value = serde_json::from_str(&text).unwrap();

@@ -68,6 +68,7 @@ pub(super) async fn stop(journal: &mut Journal) -> Result<Progress> {
         "somebody has edited or started {name} meanwhile"
     );
     pods::ensure_stoppable(&cluster.pods().await?)?;
+    volumes::ensure_deletable(journal, &cluster.object).await?;
     let annotations = json!({INSTANCES_BEFORE_STOP: instances.to_string()});
     let metadata = json!({"annotations": annotations, "resourceVersion": cluster.object.resource_version()});
     cluster.patch(json!({"metadata": metadata, "spec": {"instances": 0}})).await?;

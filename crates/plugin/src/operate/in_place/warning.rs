@@ -25,7 +25,7 @@ pub(super) async fn compose(cluster: &Cluster, target: &str) -> String {
     )
 }
 
-/// What `--allow-data-loss` gives up. The claims are those with diverged WAL.
+/// What `--allow-data-loss` gives up. The claims are those that have diverged WAL, or may have.
 pub(super) fn describe_loss(claims: &[PersistentVolumeClaim]) -> String {
     let members: Vec<&str> = claims.iter().filter_map(member_of).collect();
     let wal = if members.is_empty() {
