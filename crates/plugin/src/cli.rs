@@ -370,6 +370,10 @@ pub(crate) struct Restore {
     /// the backups lack, and diverged WAL, are deleted for good.
     #[arg(long, conflicts_with_all = ["copy", "no_rehearsal"])]
     pub(crate) allow_data_loss: bool,
+    /// With --in-place: rebuild no indexes although the image sorts text differently than the restored data expects.
+    /// They can miss rows and admit duplicates until you rebuild them.
+    #[arg(long, conflicts_with = "copy")]
+    pub(crate) accept_collation_change: bool,
     /// Restore this directory of the repository. Defaults to the one that the cluster wrote to at the time of --to.
     #[arg(long, value_name = "UID")]
     pub(crate) from_directory: Option<String>,

@@ -93,6 +93,10 @@ async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Out
     let place = journal.place.clone();
     if matches!(journal.state.stage, Stage::Rehearse | Stage::Confirm) {
         journal.state.allows_data_loss |= arguments.allow_data_loss;
+        if journal.state.accepts_collation_change != arguments.accept_collation_change {
+            journal.state.accepts_collation_change = arguments.accept_collation_change;
+            (journal.state.is_rehearsed, journal.state.rehearsed_at) = (false, None);
+        }
         let is_skipped = arguments.no_rehearsal && !journal.state.allows_data_loss;
         let is_proved = is_skipped || journal.state.is_rehearsed;
         journal.enter(if is_proved { Stage::Confirm } else { Stage::Rehearse }).await?;
@@ -101,6 +105,10 @@ async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Out
             return Ok(outcome);
         }
         confirm(place.journal().await?, arguments).await?;
+    } else if arguments.accept_collation_change && !journal.state.accepts_collation_change {
+        terminal::warn(
+            "--accept-collation-change comes too late for this restore; set spec.update.acceptCollationChangeOf in the new cluster",
+        );
     }
     advance_to_end(&place, arguments).await
 }
@@ -119,6 +127,11 @@ async fn confirm(mut journal: Journal, arguments: &cli::Restore) -> Result<()> {
         });
         journal.state.given_up_wal = claims.iter().filter_map(kube::ResourceExt::uid).collect();
         warning = format!("{warning} {}", warning::describe_loss(&claims));
+    }
+    if journal.state.accepts_collation_change {
+        warning.push_str(
+            " Indexes of changed collations can miss rows and admit duplicates until you rebuild them.",
+        );
     }
     let consent = match checks::ensure_unmanaged(&cluster.object, arguments.gitops_suspended) {
         Ok(()) if arguments.yes => {

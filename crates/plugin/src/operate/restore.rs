@@ -16,9 +16,9 @@ use crate::outcome::Outcome;
 use crate::rights::Right;
 use crate::{cli, members, terminal};
 
-/// With these fields, the copy could take the original's clients, addresses, passwords or repository, or would not
-/// start.
-const LEFT_OUT: [&str; 13] = [
+/// With these fields, the copy could take the original's clients, addresses, passwords or repository, would not
+/// start, or would open with indexes from before an accepted change of collations.
+const LEFT_OUT: [&str; 14] = [
     "/appPasswordSecret",
     "/superuserPasswordSecret",
     "/backup",
@@ -28,6 +28,7 @@ const LEFT_OUT: [&str; 13] = [
     "/pools",
     "/site",
     "/update/major",
+    "/update/acceptCollationChangeOf",
     "/failover/priorities",
     "/bootstrap/init/sql",
     "/bootstrap/import",

@@ -311,6 +311,28 @@ fn a_former_primary_that_has_not_rejoined_needs_the_flag() {
 }
 
 #[test]
+fn only_the_flag_keeps_the_indexes_of_a_changed_collation() {
+    let accepted = |spec: &Value| spec["update"]["acceptCollationChangeOf"].clone();
+    let world = World::new(&json!({"spec": {"update": {"acceptCollationChangeOf": "pg:17"}}}), |_| {});
+    let copy = world.0.expect(0, "restore pg --as copy --dry-run", "kind: PostgresCluster");
+    assert!(!copy.contains("acceptCollationChangeOf"), "{copy}");
+    world.restore(0, "", "pg is restored");
+    assert!([DRILL, CLUSTER].iter().all(|key| accepted(&world.created(key)).is_null()));
+    assert_eq!(accepted(&world.store().objects.all[CLUSTER]["spec"]), "pg:17");
+
+    let world = World::new(&json!({}), |objects| {
+        if let Some(drill) = objects.all.get_mut(DRILL) {
+            drill["status"]["conditions"][1] = condition("Restored", "Unknown", "CollationsDiffer");
+            drill["status"]["restored"] = json!({"lsn": "0/1", "end": "Target"});
+        }
+    });
+    world.restore(1, "", "pass --accept-collation-change");
+    world.restore(0, "--accept-collation-change", "until you rebuild them");
+    assert!([DRILL, CLUSTER].iter().all(|key| accepted(&world.created(key)) == "pg:17"));
+    assert!(accepted(&world.store().objects.all[CLUSTER]["spec"]).is_null());
+}
+
+#[test]
 fn a_released_journal_is_continued() {
     let text = std::fs::read_to_string("../../tests/released/v6/journals/deleting/restore.json").unwrap();
     let mut state: Value = serde_json::from_str(&text).unwrap();

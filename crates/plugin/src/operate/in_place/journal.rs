@@ -121,6 +121,9 @@ pub(super) struct State {
     /// Whether the cluster was stopped before this restore, so that taking the restore back must not start it.
     #[serde(default)]
     pub(super) was_stopped: bool,
+    /// Whether the rehearsal and the restore leave the indexes of changed collations as they are.
+    #[serde(default)]
+    pub(super) accepts_collation_change: bool,
 }
 
 #[derive(Clone)]
@@ -261,6 +264,7 @@ impl Journal {
             allows_data_loss: false,
             given_up_wal: BTreeSet::new(),
             was_stopped: false,
+            accepts_collation_change: false,
         };
         let mut journal = Self { place, metadata, state };
         let maps = journal.place.api::<ConfigMap>();

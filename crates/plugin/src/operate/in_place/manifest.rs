@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::original::Original;
 
 /// The fields of the spec that differ only during the restore.
-const TEMPORARY: [&str; 7] = [
+const TEMPORARY: [&str; 8] = [
     "/version",
     "/image",
     "/storage",
@@ -15,7 +15,9 @@ const TEMPORARY: [&str; 7] = [
     "/backup/repositories",
     "/bootstrap/import",
     "/bootstrap/init/sql",
+    ACCEPTED_IMAGE,
 ];
+const ACCEPTED_IMAGE: &str = "/update/acceptCollationChangeOf";
 const RESTORE: &str = "/bootstrap/restore";
 
 /// Sets or removes the field at `path`, whose parent must exist.
@@ -44,8 +46,8 @@ fn raise(storage: &mut Value, least: Size) {
 }
 
 /// `mark` is the UID of the journal.
-pub(super) fn for_restore(original: &Original, restore: &Restore, mark: &str) -> Value {
-    with_metadata(original, &spec_for_restore(original, restore), mark)
+pub(super) fn for_restore(original: &Original, restore: &Restore, keeps_indexes: bool, mark: &str) -> Value {
+    with_metadata(original, &spec_for_restore(original, restore, keeps_indexes), mark)
 }
 
 /// The manifest with which the cluster goes on as it was, because its volumes were not deleted.
@@ -88,7 +90,7 @@ fn running_spec(original: &Original) -> Value {
     spec
 }
 
-fn spec_for_restore(original: &Original, restore: &Restore) -> Value {
+fn spec_for_restore(original: &Original, restore: &Restore, keeps_indexes: bool) -> Value {
     let mut spec = running_spec(original);
     raise(&mut spec["storage"], original.volume_size);
     for storage in items(&mut spec, "/pools").filter_map(|pool| pool.get_mut("storage")) {
@@ -102,14 +104,19 @@ fn spec_for_restore(original: &Original, restore: &Restore) -> Value {
     // What these fields name may be gone, and the restore does not need it.
     set(&mut spec, "/bootstrap/import", None);
     set(&mut spec, "/bootstrap/init/sql", None);
+    // What the user has accepted for a roll-out does not cover older data, which has the indexes of the former image.
+    set(&mut spec, ACCEPTED_IMAGE, None);
+    if keeps_indexes {
+        spec["update"]["acceptCollationChangeOf"] = json!(original.image);
+    }
     spec["bootstrap"]["restore"] = json!(restore);
     spec
 }
 
 /// Takes back what [`for_restore`] has changed, except where the user has edited the new cluster since.
-pub(super) fn tidy(spec: &mut Value, original: &Original, restore: &Restore) {
+pub(super) fn tidy(spec: &mut Value, original: &Original, restore: &Restore, keeps_indexes: bool) {
     let before = &original.object["spec"];
-    take_back(spec, before, &spec_for_restore(original, restore));
+    take_back(spec, before, &spec_for_restore(original, restore, keeps_indexes));
     // Any other restore would take the cluster back to an old moment after a loss of its volumes.
     set(spec, RESTORE, before.pointer(RESTORE).filter(|it| it["optional"] == true).cloned());
 }
@@ -161,7 +168,7 @@ mod tests {
     #[test]
     fn the_new_cluster_fits_the_data_and_gets_no_old_request() {
         let restore = Restore { repository: Some("main".to_owned()), ..Restore::default() };
-        let manifest = for_restore(&original(), &restore, "mark");
+        let manifest = for_restore(&original(), &restore, false, "mark");
         assert_eq!(
             manifest["metadata"]["annotations"],
             json!({"team": "shop", labels::IN_PLACE_RESTORE: "mark"})
@@ -192,9 +199,9 @@ mod tests {
 
     #[test]
     fn the_spec_becomes_what_it_was_but_keeps_the_users_corrections() {
-        let mut spec = spec_for_restore(&original(), &Restore::default());
+        let mut spec = spec_for_restore(&original(), &Restore::default(), false);
         spec["storage"]["size"] = json!("8Gi");
-        tidy(&mut spec, &original(), &Restore::default());
+        tidy(&mut spec, &original(), &Restore::default(), false);
         let mut expected = original().object["spec"].take();
         expected["instances"] = json!(3);
         expected["postgres"] = json!({"superuserLogin": "network"});

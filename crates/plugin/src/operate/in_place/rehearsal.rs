@@ -5,7 +5,7 @@
 use anyhow::{Context as _, Result, bail, ensure};
 use api::conditions::{reasons, types};
 use api::names::{self, labels};
-use api::{PostgresCluster, trial_restore};
+use api::{PostgresCluster, RestoreEnd, trial_restore};
 use jiff::Timestamp;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::ServiceAccount;
@@ -20,6 +20,9 @@ use crate::members;
 use crate::operate::follow::Progress;
 use crate::operate::restore;
 use crate::rights::{CallError, Right};
+
+const OR_KEEP_INDEXES: &str = "pass --accept-collation-change and rebuild the indexes afterwards (a restore in place \
+    ignores spec.update.acceptCollationChangeOf)";
 
 async fn find(journal: &Journal) -> Result<Option<PostgresCluster>, CallError> {
     let name = names::restore_drill(&journal.place.name);
@@ -43,13 +46,30 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
             "waiting for the end of a restore drill; --no-rehearsal does not".to_owned(),
         ));
     }
+    let keeps_indexes = journal.state.accepts_collation_change;
+    // An interrupted command with other flags has begun this rehearsal, so it proves another restore.
+    if temporary.spec.update.accept_collation_change_of.is_some() != keeps_indexes {
+        return Ok(remove(journal).await?.unwrap_or(Progress::Unseen));
+    }
     match restore::progress(&temporary, str::to_owned) {
-        Progress::Failed(why) => bail!("the rehearsal has failed: {why}"),
+        Progress::Failed(why) if keeps_indexes => bail!("the rehearsal has failed: {why}"),
+        Progress::Failed(why) => {
+            bail!("the rehearsal has failed: {why}; if the cause is a changed collation, {OR_KEEP_INDEXES}")
+        }
         Progress::Done(_) | Progress::Doubtful(_) => {
             let restored =
                 members::condition(&temporary, types::RESTORED).context("the rehearsal has no result")?;
+            // The operator gives this reason only if it has no other doubt, but also at the end of the archive.
+            let end = temporary.status.as_ref().and_then(|it| it.restored.as_ref()?.end);
+            let only_collations_differ =
+                restored.reason == reasons::COLLATIONS_DIFFER && matches!(end, Some(RestoreEnd::Target));
             ensure!(
-                restored.reason == reasons::TARGET_REACHED,
+                keeps_indexes || !only_collations_differ,
+                "the rehearsal has left a changed collation: {}; to go on, {OR_KEEP_INDEXES}",
+                restored.message
+            );
+            ensure!(
+                restored.reason == reasons::TARGET_REACHED || only_collations_differ,
                 "the rehearsal has not proved the target: {}",
                 restored.message
             );
@@ -85,6 +105,8 @@ async fn create(journal: &Journal, cluster: &PostgresCluster) -> Result<Progress
     let temporary = trial_restore::temporary_cluster(cluster, journal.state.restore.clone());
     let mut temporary = temporary.context("the spec no longer has the repository")?;
     temporary.spec.version = Some(original.version);
+    temporary.spec.update.accept_collation_change_of =
+        journal.state.accepts_collation_change.then(|| original.image.clone());
     temporary.spec.image = Some(original.image);
     trial_restore::fit_volume(&mut temporary, original.volume_size);
     let account = names::member_role(&place.name);

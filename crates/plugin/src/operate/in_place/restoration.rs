@@ -46,7 +46,13 @@ pub(super) async fn create(journal: &mut Journal) -> Result<Progress> {
         end this restore with --in-place --cancel, and begin a new one if you need it; {}",
         journal.way_back()
     );
-    let manifest = manifest::for_restore(journal.original()?, &journal.state.restore, &journal.uid());
+    let state = &journal.state;
+    let manifest = manifest::for_restore(
+        journal.original()?,
+        &state.restore,
+        state.accepts_collation_change,
+        &journal.uid(),
+    );
     let manifest = serde_json::from_value(manifest)?;
     Right("create postgresclusters")
         .call(place.untyped_api().create(&PostParams::default(), &manifest))
@@ -120,7 +126,13 @@ pub(super) async fn tidy(journal: &mut Journal) -> Result<Progress> {
     ensure!(object.uid() == cluster.uid(), "somebody has replaced {name}");
     let is_marked = object.annotations_mut().remove(labels::IN_PLACE_RESTORE).is_some();
     if is_marked {
-        manifest::tidy(&mut object.data["spec"], journal.original()?, &journal.state.restore);
+        let state = &journal.state;
+        manifest::tidy(
+            &mut object.data["spec"],
+            journal.original()?,
+            &state.restore,
+            state.accepts_collation_change,
+        );
     } else {
         let managers = manifest::field_managers(journal.original()?, &json!(object));
         object.metadata.managed_fields = Some(serde_json::from_value(json!(managers))?);

@@ -40,8 +40,10 @@ async fn read_and_try(journal: &Journal, cluster: &PostgresCluster) -> Result<Or
     checks::ensure_replaceable(cluster)?;
     volumes::ensure_deletable(journal, cluster).await?;
     let original = Original::read(journal, cluster).await?;
+    let state = &journal.state;
     let manifest =
-        serde_json::from_value(manifest::for_restore(&original, &journal.state.restore, &journal.uid()))?;
+        manifest::for_restore(&original, &state.restore, state.accepts_collation_change, &journal.uid());
+    let manifest = serde_json::from_value(manifest)?;
     let dry_run = PostParams { dry_run: true, ..PostParams::default() };
     // The API server finds the name taken only after it has admitted the manifest.
     match Right("create postgresclusters").call(journal.place.untyped_api().create(&dry_run, &manifest)).await
