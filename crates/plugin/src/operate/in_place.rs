@@ -92,13 +92,16 @@ pub(super) async fn restore(connection: &Connection, arguments: &cli::Restore) -
 async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Outcome> {
     let place = journal.place.clone();
     if matches!(journal.state.stage, Stage::Rehearse | Stage::Confirm) {
-        journal.state.allows_data_loss |= arguments.allow_data_loss;
+        // Until the user has confirmed, only the flags of this command count.
+        if journal.state.allows_data_loss && !arguments.allow_data_loss {
+            present::ensure_savable(&journal.old_cluster().await?.object)?;
+        }
+        journal.state.allows_data_loss = arguments.allow_data_loss;
         if journal.state.accepts_collation_change != arguments.accept_collation_change {
             journal.state.accepts_collation_change = arguments.accept_collation_change;
             (journal.state.is_rehearsed, journal.state.rehearsed_at) = (false, None);
         }
-        let is_skipped = arguments.no_rehearsal && !journal.state.allows_data_loss;
-        let is_proved = is_skipped || journal.state.is_rehearsed;
+        let is_proved = arguments.no_rehearsal || journal.state.is_rehearsed;
         journal.enter(if is_proved { Stage::Confirm } else { Stage::Rehearse }).await?;
         let outcome = advance_to_end(&place, arguments).await?;
         if outcome != Outcome::Success {

@@ -333,6 +333,21 @@ fn only_the_flag_keeps_the_indexes_of_a_changed_collation() {
 }
 
 #[test]
+fn the_flag_of_an_unconfirmed_command_does_not_outlive_it() {
+    let world = World::new(&json!({}), |objects| {
+        note_diverged_wal(objects, CLAIMS[1]);
+        let journal = objects.all.get(JOURNAL).and_then(|it| it["data"]["restore.json"].as_str());
+        let is_slow = journal.is_some_and(|text| text.contains(r#""allowsDataLoss":true"#));
+        if let Some(drill) = objects.all.get_mut(DRILL) {
+            drill["status"]["conditions"][0]["status"] = json!(if is_slow { "False" } else { "True" });
+        }
+    });
+    world.restore(4, "--allow-data-loss --timeout 1s", "the time is up");
+    world.restore(1, "", "--discard, or pass --allow-data-loss");
+    assert!(world.deleted_claims().is_empty());
+}
+
+#[test]
 fn a_released_journal_is_continued() {
     let text = std::fs::read_to_string("../../tests/released/v6/journals/deleting/restore.json").unwrap();
     let mut state: Value = serde_json::from_str(&text).unwrap();
