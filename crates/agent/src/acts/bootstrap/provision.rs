@@ -22,6 +22,8 @@ use crate::configuration::cluster_config::PasswordSecrets;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How often a restore tries again to replace the original's passwords, after a pause of a second each.
+const PASSWORD_RETRIES: usize = 4;
 
 /// Whether the application's role and database exist, or existed until a user dropped them. The role's
 /// password need not be current, because a changed password is applied after the gate has opened.
@@ -69,7 +71,14 @@ pub(super) async fn shut_out_original_logins(context: &Context) -> anyhow::Resul
         Err(error @ DatabasesError::DamagedRegistry) => tracing::warn!(%error, "no restored role is closed"),
         closed => closed.context("the restored roles cannot be closed")?,
     }
-    // Nor must a preloaded library that refuses the statements.
+    // A failed request to the API server or a slow statement must not leave the original's passwords in force.
+    for _ in 0..PASSWORD_RETRIES {
+        if Box::pin(apply_secrets(context)).await.is_ok() {
+            return Ok(());
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    // A preloaded library that refuses the statements must not prevent the restore.
     if let Err(error) = apply_secrets(context).await {
         tracing::warn!(error = format!("{error:#}"), "the passwords are applied after clients are admitted");
     }
