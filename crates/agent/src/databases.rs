@@ -1,7 +1,7 @@
 //! Tracks the last attempt to apply PostgresRole and PostgresDatabase resources, and schedules the next one.
 
 pub(crate) mod apply;
-mod logins;
+pub(crate) mod logins;
 mod specs;
 
 use std::collections::BTreeSet;

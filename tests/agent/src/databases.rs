@@ -91,6 +91,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
         allowed: ["team", "rival"].map(str::to_owned).into(),
         of_resources: of_resources.map(|(uid, place)| (uid.to_owned(), place.to_owned())).into(),
         incomplete: false,
+        incomplete_in: [].into(),
     });
     wanted.roles = vec![role("other", "shop"), role("r2", "shop")];
     wanted.databases.clear();

@@ -20,11 +20,38 @@ pub(super) async fn restrict_teams(
     let teams = all.filter(|namespace| **namespace != namespaces.cluster).map(String::as_str).collect();
     let databases = wanted.databases.iter().chain(&wanted.refused_databases);
     let open = databases.filter(|it| admits_everybody(it)).map(|it| it.mark.uid.as_str()).collect();
-    ensure_teams(session, &teams, &open).await
+    ensure_teams(session, &namespaces.cluster, &teams, &open).await
 }
 
 fn admits_everybody(database: &WantedDatabase) -> bool {
     database.connect == Some(Connect::Public) || database.grants.iter().any(|grant| grant.role == ALL_ROLES)
+}
+
+/// Returns `None` if the list is incomplete and does not say for which namespaces.
+pub(crate) fn listed_roles<'a>(
+    wanted: &'a WantedObjects,
+    cluster_identity: &'a str,
+) -> Option<ListedRoles<'a>> {
+    let requests = wanted.roles.iter().chain(&wanted.refused_roles).filter(|role| !role.mark.drop);
+    let requests =
+        requests.map(|role| (role.name.as_str(), claim(wanted, &WantedObject::Role(role), cluster_identity)));
+    let mut listed = ListedRoles {
+        cluster_identity,
+        uids: wanted.roles.iter().map(|role| role.mark.uid.as_str()).collect(),
+        not_allowed: BTreeSet::new(),
+        incomplete_in: BTreeSet::new(),
+        requests: requests.collect(),
+    };
+    let Some(namespaces) = &wanted.namespaces else { return Some(listed) };
+    for (uid, namespace) in &namespaces.of_resources {
+        if *namespace == namespaces.cluster || namespaces.allowed.contains(namespace) {
+            listed.uids.insert(uid.as_str());
+        } else {
+            listed.not_allowed.insert(uid.as_str());
+        }
+    }
+    listed.incomplete_in.extend(namespaces.incomplete_in.iter().map(String::as_str));
+    (!namespaces.incomplete || !listed.incomplete_in.is_empty()).then_some(listed)
 }
 
 /// Closes the roles that this attempt and the one before it have found without a resource. The pause between them
@@ -36,21 +63,41 @@ pub(super) async fn review_roles_without_resource(
     cluster_identity: &str,
 ) -> Result<(), DatabasesError> {
     let missed_before = databases.missing_roles();
-    if wanted.namespaces.as_ref().is_some_and(|namespaces| namespaces.incomplete) {
+    let Some(listed) = listed_roles(wanted, cluster_identity) else {
         databases.set_missing_roles(BTreeSet::new());
         return Ok(());
-    }
-    let named = wanted.namespaces.iter().flat_map(|namespaces| namespaces.of_resources.keys());
-    let uids = named.chain(wanted.roles.iter().map(|role| &role.mark.uid)).map(String::as_str).collect();
-    let requests = wanted.roles.iter().chain(&wanted.refused_roles).filter(|role| !role.mark.drop);
-    let requests =
-        requests.map(|role| (role.name.as_str(), claim(wanted, &WantedObject::Role(role), cluster_identity)));
-    let listed = ListedRoles { cluster_identity, uids, requests: requests.collect() };
+    };
     // Only a list with namespaces names all resources. A missing list is not an empty one.
     let is_complete = wanted.namespaces.is_some();
     let may_close = if is_complete { missed_before } else { BTreeSet::new() };
     let missing = close_deleted_roles(session, &listed, &may_close).await?;
     databases.set_missing_roles(if is_complete { missing } else { BTreeSet::new() });
-    databases.set_roles_without_resource(list_roles_without_resource(session, &listed.uids).await?);
+    if listed.incomplete_in.is_empty() {
+        let existing = &listed.uids | &listed.not_allowed;
+        databases.set_roles_without_resource(list_roles_without_resource(session, &existing).await?);
+    }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_allowed_namespaces_count_and_an_incomplete_list_must_say_where() {
+        let namespaces = Namespaces {
+            cluster: "own".to_owned(),
+            allowed: ["team", "unread"].map(str::to_owned).into(),
+            of_resources: ["own", "team", "removed"].map(|it| (it.to_owned(), it.to_owned())).into(),
+            incomplete: true,
+            ..Namespaces::default()
+        };
+        let mut wanted = WantedObjects { namespaces: Some(namespaces), ..WantedObjects::default() };
+        assert!(listed_roles(&wanted, "pg").is_none());
+        wanted.namespaces.as_mut().unwrap().incomplete_in.insert("unread".to_owned());
+        let listed = listed_roles(&wanted, "pg").unwrap();
+        assert_eq!(listed.uids, BTreeSet::from(["own", "team"]));
+        assert_eq!(listed.not_allowed, BTreeSet::from(["removed"]));
+        assert_eq!(listed.incomplete_in, BTreeSet::from(["unread"]));
+    }
 }

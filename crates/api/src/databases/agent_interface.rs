@@ -79,12 +79,15 @@ pub struct Namespaces {
     /// The cluster's `spec.databaseNamespaces`.
     pub allowed: BTreeSet<String>,
     /// The namespace of each resource by its UID, including resources that the operator refuses. The leader closes
-    /// the role of a PostgresRole that is not among them, unless the list is `incomplete`.
+    /// the role of a PostgresRole that is not among them or not allowed, unless its namespace is in `incomplete_in`.
     pub of_resources: BTreeMap<String, String>,
     /// Whether the resources of an allowed namespace are missing, because the operator cannot read them or
     /// there are too many.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub incomplete: bool,
+    /// The namespaces that make the list `incomplete`. Older operators name none, which then means all.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub incomplete_in: BTreeSet<String>,
     /// The untrusted extensions that each namespace may have.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub allowances: BTreeMap<String, BTreeSet<String>>,

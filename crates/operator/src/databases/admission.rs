@@ -1,7 +1,7 @@
 //! Decides which resources are forwarded to the leader: checks their namespaces and names, and shares the
 //! limited room in the list fairly between namespaces.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use api::{
     Capability, PostgresCluster,
@@ -100,14 +100,16 @@ pub(super) fn namespaces(
 ) -> Namespaces {
     let mut named = in_fair_order(cluster, resources.iter());
     named.sort_by_key(|resource| refusals.contains_key(resource.uid()));
-    let incomplete = named.iter().skip(MOST_NAMED).any(|resource| is_allowed(cluster, resource));
+    let left_out = named.iter().skip(MOST_NAMED).filter(|resource| is_allowed(cluster, resource));
+    let incomplete_in: BTreeSet<String> = left_out.map(|it| it.namespace().to_owned()).collect();
     let named = named.into_iter().take(MOST_NAMED);
     let allowances = cluster.spec.database_allowances.iter();
     Namespaces {
         cluster: cluster.namespace().unwrap_or_default(),
         allowed: cluster.spec.database_namespaces.iter().cloned().collect(),
         of_resources: named.map(|it| (it.uid().to_owned(), it.namespace().to_owned())).collect(),
-        incomplete,
+        incomplete: !incomplete_in.is_empty(),
+        incomplete_in,
         allowances: allowances
             .map(|it| (it.namespace.clone(), it.extensions.iter().cloned().collect()))
             .collect(),

@@ -141,8 +141,8 @@ impl Round<'_> {
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
             return Ok(Some(Action::await_change()));
         }
-        known.retain(|_, place| unreadable.contains(place));
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));
+        known.retain(|_, place| unreadable.contains(place));
         if !unreadable.is_empty() && !self.report_unreadable(cluster, &all, &unreadable).await {
             return Ok(Some(Action::requeue(MISSING_RIGHTS_INTERVAL)));
         }
@@ -175,6 +175,7 @@ impl Round<'_> {
         let (mut wanted, mut requests) = Box::pin(gather).await;
         if let Some(namespaces) = &mut wanted.namespaces {
             namespaces.incomplete |= !unreadable.is_empty();
+            namespaces.incomplete_in.extend(unreadable.iter().cloned());
             namespaces.of_resources.append(&mut known);
         }
         let published = databases_secret::publish_list(calls, cluster, existing.as_ref(), &wanted).await;

@@ -385,7 +385,7 @@ async fn an_empty_list_follows_the_deletion_of_the_last_resource() {
 }
 
 #[tokio::test]
-async fn the_list_names_a_removed_teams_role_until_its_deletion_is_seen() {
+async fn the_list_keeps_the_roles_of_an_unreadable_namespace_only_while_it_is_allowed() {
     let server = shop();
     let (key, uid) = ("postgresroles/former", "uid of postgresroles/former");
     let spec = json!({"cluster": {"name": "pg", "namespace": "shop"}});
@@ -398,9 +398,10 @@ async fn the_list_names_a_removed_teams_role_until_its_deletion_is_seen() {
     assert!(is_named(), "no watch has reported the namespace");
     server.0.lock().unwrap().0.remove(key);
     server.refuse("GET", "/namespaces/team/", 403);
+    server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["team"]));
     server.reconcile().await;
     assert!(is_named(), "the namespace cannot be read");
-    server.1.lock().unwrap().clear();
+    server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!([]));
     server.reconcile().await;
     assert!(!is_named());
 }

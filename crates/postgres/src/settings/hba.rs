@@ -157,6 +157,9 @@ impl Hba {
                 if !self.superuser_over_network {
                     add(&format!("host all {SUPERUSER} all reject"));
                 }
+                if let Some(line) = self.teams.as_ref().and_then(TeamAccess::line_for_deleted_roles) {
+                    add(&line);
+                }
                 if !self.user_lines.is_empty() {
                     for line in self.teams.iter().flat_map(TeamAccess::lines_before_users) {
                         add(&line);

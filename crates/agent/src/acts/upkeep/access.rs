@@ -2,14 +2,18 @@
 //! their access. Every member does this for its own server.
 
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use api::databases::WantedObjects;
 use postgres::catalog::databases::AccessSurvey;
 use postgres::settings::TeamAccess;
 use postgres::settings::reload::reload;
 
 use crate::acts::context::Context;
+use crate::acts::shadow::is_shadow;
+use crate::databases::apply::read_wanted;
+use crate::databases::logins::listed_roles;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -20,6 +24,10 @@ pub(crate) struct KnownAccess {
     last: Mutex<(Option<u64>, TeamAccess)>,
     /// Whether the server may have other lines than those of `last`.
     needs_reload: AtomicBool,
+    /// Whether the last survey has found the rights on the objects in the databases.
+    had_object_rights: AtomicBool,
+    /// On a shadow, the operator's list of roles with its digest.
+    list: Mutex<Option<(String, Arc<WantedObjects>)>>,
 }
 
 impl KnownAccess {
@@ -48,12 +56,43 @@ pub(crate) async fn survey_once_per_run(context: &Context) {
 
 async fn survey(context: &Context) -> anyhow::Result<AccessSurvey> {
     let run = context.server.facts.get().run;
-    let survey = AccessSurvey::read(&*context.server.session().await?).await?;
+    let mut survey = AccessSurvey::read(&*context.server.session().await?).await?;
+    // A single slow survey takes nobody's access away.
+    let has_object_rights = !survey.lacks_object_rights();
+    let had_object_rights = context.access.had_object_rights.swap(has_object_rights, Ordering::Relaxed);
+    anyhow::ensure!(has_object_rights || !had_object_rights, "the rights of the teams were not read in full");
+    if let Some(wanted) = Box::pin(list_for_shadow(context)).await {
+        let settings = context.settings()?;
+        if let Some(listed) = listed_roles(&wanted, &settings.cluster.identity) {
+            survey.refuse_deleted_roles(&*context.server.session().await?, &listed).await?;
+        }
+    }
     let teams = survey.team_access();
     let mut last = context.access.lock();
     context.access.needs_reload.fetch_or(last.1 != teams, Ordering::Relaxed);
     *last = (Some(run), teams);
     Ok(survey)
+}
+
+/// A shadow's catalogs are days old, so only the list tells it of deleted roles. It keeps the last list while it cannot
+/// read a newer one. Returns `None` on other members, and for a list that does not name all resources.
+async fn list_for_shadow(context: &Context) -> Option<Arc<WantedObjects>> {
+    if !is_shadow(context) {
+        return None;
+    }
+    let digest = context.cluster_config.get().databases?;
+    let lock = || context.access.list.lock().unwrap_or_else(PoisonError::into_inner);
+    let is_current = lock().as_ref().is_some_and(|(known, _)| *known == digest);
+    if !is_current {
+        match read_wanted(&context.calls, &context.config.namespace, &context.config.cluster).await {
+            Ok(wanted) => *lock() = Some((digest, Arc::new(wanted))),
+            Err(error) => {
+                tracing::warn!(error = format!("{error:#}"), "it is not known which roles are deleted");
+            }
+        }
+    }
+    let list = lock().clone();
+    list.map(|(_, wanted)| wanted).filter(|wanted| wanted.namespaces.is_some())
 }
 
 pub(super) async fn update_access(context: &Context) -> anyhow::Result<()> {

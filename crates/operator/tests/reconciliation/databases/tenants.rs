@@ -164,7 +164,8 @@ async fn an_api_error_for_one_namespace_stops_no_other() {
         } else if method == "GET" {
             let event = server.get("events/last").unwrap();
             assert!(event["note"].as_str().unwrap().contains("team-a"), "{event}");
-            assert!(server.wanted().namespaces.unwrap().incomplete);
+            let namespaces = server.wanted().namespaces.unwrap();
+            assert!(namespaces.incomplete && namespaces.incomplete_in.iter().eq(["team-a"]));
         }
         server.1.lock().unwrap().clear();
         server.settle().await;

@@ -19,7 +19,7 @@ use crate::replication::logical_slots::lost::ensure_slots_role;
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{Session, column};
 use attributes::{Attribute, note_denied, update_attributes};
-use closing::{Standing, has_former_password};
+use closing::{Standing, has_former_password, reopen_restored_role};
 use memberships::{has_membership_options, remove_former_team, update_memberships};
 use withdrawal::withdraw_from_role;
 
@@ -96,13 +96,15 @@ pub async fn read_role_passwords(
 /// its Secret may not work, because a user has set its password or has locked it by SQL.
 ///
 /// An edit is first tried as a whole, so that a role that swaps one group for another always has one of them. If
-/// that fails, the role still loses what the edit takes away.
+/// that fails, the role still loses what the edit takes away, and logs in again after a restore in place.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
     let outcome = in_transaction(session, Box::pin(ensure_role_in_transaction(session, role))).await;
-    if outcome.as_ref().is_err_and(DatabasesError::leaves_session_idle)
-        && let Err(error) = Box::pin(withdraw_from_role(session, role)).await
-    {
-        tracing::warn!(resource = role.claim.uid, %error, "cannot revoke the rights that an edit removes");
+    if outcome.as_ref().is_err_and(DatabasesError::leaves_session_idle) {
+        if let Err(error) = Box::pin(withdraw_from_role(session, role)).await {
+            tracing::warn!(resource = role.claim.uid, %error, "cannot revoke the rights that an edit removes");
+        } else if let Err(error) = Box::pin(reopen_restored_role(session, role)).await {
+            tracing::warn!(resource = role.claim.uid, %error, "cannot open a role that a restore has closed");
+        }
     }
     let may_not_work = outcome?;
     if role.options.createrole {

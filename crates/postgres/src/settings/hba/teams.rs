@@ -11,6 +11,8 @@ pub const TEAM_GROUP: &str = "matriarch_teams";
 /// Which members of [`TEAM_GROUP`] may enter which database. By default none may enter any.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TeamAccess {
+    /// The roles, of any namespace, that may enter no database although they still have `LOGIN`.
+    pub(crate) deleted: Vec<String>,
     /// The roles that, with their members, may enter every database.
     pub(crate) everywhere: Vec<String>,
     pub(crate) databases: Vec<DatabaseAccess>,
@@ -30,6 +32,10 @@ pub(crate) struct DatabaseAccess {
 impl TeamAccess {
     pub fn has_teams(&self) -> bool {
         !self.databases.is_empty()
+    }
+
+    pub(super) fn line_for_deleted_roles(&self) -> Option<String> {
+        Some(format!("host all {} all reject", list(self.deleted.iter().map(|role| quote(role)))?))
     }
 
     /// The lines before the user's, which could admit anybody. The first matching line decides, so these must name

@@ -1,6 +1,7 @@
 //! Tests which roles are closed when resources are deleted and after a restore, and what opens them again.
 
 use postgres::catalog::databases::{AccessSurvey, ListedRoles, close_deleted_roles, close_restored_roles};
+use postgres::failover::gate;
 
 use super::resources::{edit_role, make_role, new_role, trusting};
 use super::tenants::{IDENTITY, with_password};
@@ -9,13 +10,22 @@ use super::*;
 const OPEN: &str = "SELECT coalesce(string_agg(rolname, ' ' ORDER BY rolname), '') FROM pg_roles
                      WHERE rolcanlogin AND oid >= 16384 AND NOT rolreplication";
 
-/// Reviews the roles twice, as the agent does. Returns those that can log in.
-async fn review(session: &Session, cluster_identity: &str, resources: &[&RoleSpec]) -> String {
-    let listed = ListedRoles {
+fn list<'a>(cluster_identity: &'a str, resources: &[&'a RoleSpec]) -> ListedRoles<'a> {
+    ListedRoles {
         cluster_identity,
         uids: resources.iter().map(|role| role.claim.uid.as_str()).collect(),
+        not_allowed: BTreeSet::new(),
+        incomplete_in: BTreeSet::new(),
         requests: resources.iter().map(|role| (role.name.as_str(), role.claim.clone())).collect(),
-    };
+    }
+}
+
+async fn review(session: &Session, cluster_identity: &str, resources: &[&RoleSpec]) -> String {
+    review_list(session, list(cluster_identity, resources)).await
+}
+
+/// Reviews the roles twice, as the agent does. Returns those that can log in.
+async fn review_list(session: &Session, listed: ListedRoles<'_>) -> String {
     let before: String = session.get(OPEN).await;
     let missing = close_deleted_roles(session, &listed, &BTreeSet::new()).await.unwrap();
     assert_eq!(session.get::<String>(OPEN).await, before);
@@ -31,7 +41,7 @@ fn successor(namespace: &str, name: &str) -> RoleSpec {
 }
 
 /// What an agent does that does not know the field.
-async fn forget_standings(session: &Session) {
+pub(super) async fn forget_standings(session: &Session) {
     let older = registry(session).await.replace(&format!(r#","standing":{{"applied":"{IDENTITY}"}}"#), "");
     assert!(!older.contains("standing"));
     session.sql(&format!("COMMENT ON ROLE matriarch_resources IS '{older}'")).await;
@@ -113,6 +123,15 @@ each_major!(a_restore_closes_managed_roles_and_no_former_password_logs_in, async
     }
     assert!(logs_in("of_old_backup", "production").await && logs_in("same", "by SQL").await);
     assert!(!logs_in("locked", "production").await);
+
+    // A mistake in the resource keeps no role closed, and revives no password.
+    close_restored_roles(&session, "app").await.unwrap();
+    for name in ["of_old_backup", "locked"] {
+        let mut role = with_password(new_role("shop", name), "rotated");
+        role.member_of.insert("typo".to_owned());
+        edit_role(&session, &mut role).await.unwrap_err();
+        assert_eq!(logs_in(name, "rotated").await, name != "locked", "{name}");
+    }
 });
 
 each_major!(a_leavers_password_does_not_return_with_a_new_resource, async |lab| {
@@ -128,4 +147,37 @@ each_major!(a_leavers_password_does_not_return_with_a_new_resource, async |lab| 
     }
     assert_eq!(one.login("leaver", "postgres", Some("first")).await, Err("28P01".to_owned()));
     one.login("adopted", "postgres", Some("by SQL")).await.unwrap();
+});
+
+each_major!(a_removed_team_is_closed_while_another_namespace_is_unreadable, async |lab| {
+    let one = trusting(&lab).await;
+    let session = one.session().await;
+    let mut removed = make_role(&session, "team-b", "removed").await;
+    forget_standings(&session).await;
+    make_role(&session, "team-a", "unread").await;
+    make_role(&session, "shop", "leaver").await;
+    let mut listed = list(IDENTITY, &[]);
+    listed.not_allowed.insert("role removed");
+    listed.incomplete_in.insert("team-a");
+    assert_eq!(review_list(&session, listed).await, "unread");
+    edit_role(&session, &mut removed).await.unwrap();
+    assert_eq!(session.get::<String>(OPEN).await, "removed unread");
+});
+
+each_major!(a_server_that_has_not_replayed_a_closing_refuses_the_role, async |lab| {
+    let one = trusting(&lab).await;
+    let session = one.session().await;
+    let stays = make_role(&session, "shop", "stays").await;
+    make_role(&session, "shop", "leaver").await;
+    let _client = connect(one.tcp_config("leaver").dbname("postgres")).await.unwrap();
+    let mut survey = AccessSurvey::read(&session).await.unwrap();
+    survey.refuse_deleted_roles(&session, &list("the other site", &[])).await.unwrap();
+    assert_eq!(survey.end_barred_sessions(&session).await.unwrap(), 0);
+    survey.refuse_deleted_roles(&session, &list(IDENTITY, &[&stays])).await.unwrap();
+    assert_eq!(survey.end_barred_sessions(&session).await.unwrap(), 1);
+    let mut settings = one.settings.clone();
+    settings.hba.teams = Some(survey.team_access());
+    gate::open(&one.layout, &session, &settings, TIMEOUT).await.unwrap();
+    assert_eq!(one.login("leaver", "postgres", None).await, Err("28000".to_owned()));
+    one.login("stays", "postgres", None).await.unwrap();
 });

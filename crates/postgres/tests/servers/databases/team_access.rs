@@ -103,6 +103,7 @@ each_major!(a_team_enters_where_it_owns_or_is_granted_something_and_leaves_with_
     for (give, take) in [
         ("GRANT SELECT ON public.cards TO b", "REVOKE SELECT ON public.cards FROM b"),
         ("GRANT CONNECT ON DATABASE a TO b", "REVOKE CONNECT ON DATABASE a FROM b"),
+        ("SELECT lo_create(1); GRANT SELECT ON LARGE OBJECT 1 TO b", "SELECT lo_unlink(1)"),
         ("CREATE SCHEMA theirs AUTHORIZATION b", "DROP SCHEMA theirs"),
         ("GRANT SELECT ON public.cards TO readers; GRANT readers TO b", "REVOKE readers FROM b"),
         ("GRANT pg_read_all_data TO b", "REVOKE pg_read_all_data FROM b"),
@@ -143,7 +144,9 @@ each_major!(an_upgrade_restricts_the_teams_and_keeps_public_databases_open, asyn
     assert_eq!(entered(&one, "b").await, DATABASES.join(" "), "earlier releases had no such group");
 
     let open = format!("database {}", DATABASES[5]);
-    ensure_teams(&session, &["team-a", "team-b"].into(), &[open.as_str()].into()).await.unwrap();
+    // The namespace `team-b` was removed before the upgrade.
+    super::closing::forget_standings(&session).await;
+    ensure_teams(&session, "shop", &["team-a"].into(), &[open.as_str()].into()).await.unwrap();
     follow_catalogs(&one, &session).await;
     assert_eq!(entered(&one, "b").await, "postgres b open \"1\"");
     assert_eq!(entered(&one, "admin").await, DATABASES.join(" "));

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::databases::registry::Registry;
-use crate::catalog::databases::role::closing::closed_roles;
+use crate::catalog::databases::role::closing::{ListedRoles, closed_roles, find_deleted_roles};
 use crate::catalog::databases::{DatabasesError, ObjectKind};
 use crate::server::session::{Session, SqlError, column};
 use crate::settings::{DatabaseAccess, SUPERUSER, TEAM_GROUP, TeamAccess};
@@ -14,8 +14,8 @@ use crate::settings::{DatabaseAccess, SUPERUSER, TEAM_GROUP, TeamAccess};
 const WHAT: &str = "find which databases teams may enter";
 
 /// The members of the group `$1`, and all groups of these. Like `+group` in `pg_hba.conf`, it follows every
-/// membership. `pg_shdepend` lists the owners and grantees of all databases. Names leave as bytes, because one that
-/// was written in a database of another encoding would fail the query.
+/// membership. Names leave as bytes, because one that was written in a database of another encoding would fail the
+/// query.
 const ROLES: &str = r"
 WITH RECURSIVE restricted (oid) AS (
     SELECT oid FROM pg_authid WHERE rolname = $1::text::name
@@ -27,16 +27,26 @@ WITH RECURSIVE restricted (oid) AS (
 SELECT r.oid, replace(rolname::text, '\', '\\')::bytea, rolcanlogin,
        rolsuper OR rolname IN ('pg_read_all_data', 'pg_write_all_data'),
        EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND roleid = to_regrole($1::text)),
-       coalesce(groups, '{}'),
-       ARRAY(SELECT DISTINCT CASE dbid WHEN 0 THEN objid ELSE dbid END FROM pg_shdepend
-              WHERE refclassid = 'pg_authid'::regclass AND refobjid = r.oid
-                AND (dbid <> 0 OR classid = 'pg_database'::regclass))
+       coalesce(groups, '{}')
   FROM pg_authid r
   LEFT JOIN (SELECT member, array_agg(roleid) AS groups FROM memberships GROUP BY member) m ON m.member = r.oid
  WHERE r.oid IN (SELECT roleid FROM memberships)";
 
-const DATABASES: &str =
-    r"SELECT oid, replace(datname::text, '\', '\\')::bytea, datistemplate FROM pg_database ORDER BY 1";
+/// Each database with its grantees and its owner.
+const DATABASES: &str = r"
+SELECT oid, replace(datname::text, '\', '\\')::bytea, datistemplate,
+       ARRAY(SELECT grantee FROM aclexplode(datacl)) || datdba
+  FROM pg_database ORDER BY 1";
+
+/// The owners and grantees of the objects in each database. `pg_shdepend` has a row for each large object, of which
+/// there can be many millions, so the three index scans leave out all but the first thousand.
+const OBJECT_RIGHTS: &str = "
+SELECT oid, ARRAY(
+    SELECT refobjid FROM pg_shdepend WHERE dbid = d.oid AND classid < 'pg_largeobject'::regclass
+    UNION SELECT refobjid FROM pg_shdepend WHERE dbid = d.oid AND classid > 'pg_largeobject'::regclass
+    UNION (SELECT refobjid FROM pg_shdepend WHERE dbid = d.oid AND classid = 'pg_largeobject'::regclass
+            ORDER BY objid LIMIT 1000))
+  FROM pg_database d";
 
 /// The rights of the teams' roles and the closed roles at one moment.
 #[derive(Debug)]
@@ -44,11 +54,15 @@ pub struct AccessSurvey {
     roles: BTreeMap<u32, SurveyedRole>,
     databases: Vec<SurveyedDatabase>,
     closed: Vec<u32>,
+    /// The roles whose closing this server has yet to replay, by their OIDs.
+    deleted: BTreeMap<u32, String>,
+    lacks_object_rights: bool,
 }
 
 /// A restricted role, which is [`TEAM_GROUP`] or a member of it, or a group of such a role.
 #[derive(Debug)]
 struct SurveyedRole {
+    oid: u32,
     name: String,
     can_log_in: bool,
     has_rights_everywhere: bool,
@@ -56,8 +70,6 @@ struct SurveyedRole {
     is_teams: bool,
     /// The role and all its groups. Empty unless it is restricted.
     groups: Vec<u32>,
-    /// The databases in which it owns or was granted something.
-    databases: Vec<u32>,
     /// `None` unless the role is restricted and a resource has made it.
     namespace: Option<String>,
 }
@@ -67,6 +79,8 @@ struct SurveyedDatabase {
     oid: u32,
     name: String,
     is_template: bool,
+    /// The roles that own or were granted the database, or something in it.
+    holders: BTreeSet<u32>,
     /// `None` unless a resource has made it.
     namespace: Option<String>,
 }
@@ -80,7 +94,7 @@ impl SurveyedRole {
             None => self.namespace.is_some() && !self.is_teams && !database.is_template,
         };
         is_of_namespace
-            || self.databases.contains(&database.oid)
+            || database.holders.contains(&self.oid)
             || (self.name == TEAM_GROUP && database.name == SUPERUSER)
     }
 }
@@ -98,13 +112,13 @@ impl AccessSurvey {
             let (oid, name) = (column(WHAT, &row, 0)?, name_in(&row)?);
             let groups: Vec<u32> = column(WHAT, &row, 5)?;
             let role = SurveyedRole {
+                oid,
                 namespace: namespace(ObjectKind::Role, &name, oid).filter(|_| !groups.is_empty()),
                 name,
                 can_log_in: column(WHAT, &row, 2)?,
                 has_rights_everywhere: column(WHAT, &row, 3)?,
                 is_teams: column(WHAT, &row, 4)?,
                 groups,
-                databases: column(WHAT, &row, 6)?,
             };
             roles.insert(oid, role);
         }
@@ -113,19 +127,47 @@ impl AccessSurvey {
             for row in session.rows(WHAT, DATABASES, &[]).await? {
                 let (oid, name) = (column(WHAT, &row, 0)?, name_in(&row)?);
                 let namespace = namespace(ObjectKind::Database, &name, oid);
+                let holders: Vec<u32> = column(WHAT, &row, 3)?;
                 databases.push(SurveyedDatabase {
                     oid,
                     name,
                     is_template: column(WHAT, &row, 2)?,
+                    holders: holders.into_iter().collect(),
                     namespace,
                 });
             }
         }
-        Ok(Self { roles, databases, closed: closed_roles(&registry) })
+        // One team's objects must not keep all teams out of their own databases.
+        let added = add_object_rights(session, &mut databases).await;
+        if let Err(error) = &added {
+            tracing::warn!(%error, "rights on the objects in a database admit no team to it for now");
+        }
+        let (closed, lacks_object_rights) = (closed_roles(&registry), added.is_err());
+        Ok(Self { roles, databases, closed, deleted: BTreeMap::new(), lacks_object_rights })
+    }
+
+    /// Whether the survey admits teams only by namespace and by rights on the databases themselves.
+    pub fn lacks_object_rights(&self) -> bool {
+        self.lacks_object_rights
+    }
+
+    /// Also refuses the roles that the primary closes because `listed` lacks them. This is for a delayed standby,
+    /// which replays that days later.
+    pub async fn refuse_deleted_roles(
+        &mut self,
+        session: &Session,
+        listed: &ListedRoles<'_>,
+    ) -> Result<(), DatabasesError> {
+        self.deleted = match find_deleted_roles(session, listed).await {
+            Err(DatabasesError::DamagedRegistry) => BTreeMap::new(),
+            found => found?,
+        };
+        Ok(())
     }
 
     pub fn team_access(&self) -> TeamAccess {
         TeamAccess {
+            deleted: self.deleted.values().cloned().collect(),
             everywhere: self.names(|_, role| role.has_rights_everywhere),
             databases: self.databases.iter().map(|database| self.access_to(database)).collect(),
         }
@@ -170,24 +212,40 @@ impl AccessSurvey {
         const END: &str = "
             SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity JOIN pg_roles r ON r.oid = usesysid
              WHERE backend_type IN ('client backend', 'walsender') AND pid <> pg_backend_pid()
-               AND (usesysid = ANY ($1::oid[]) AND NOT rolcanlogin
+               AND (usesysid = ANY ($1::oid[]) AND NOT rolcanlogin OR usesysid = ANY ($4::oid[])
                     OR (usesysid, datid) IN (SELECT * FROM unnest($2::oid[], $3::oid[])))";
-        if self.closed.is_empty() && self.roles.is_empty() {
+        if self.closed.is_empty() && self.deleted.is_empty() && self.roles.is_empty() {
             return Ok(0);
         }
         let pairs = self
             .databases
             .iter()
+            // A role that seems barred may have a right that the survey lacks.
+            .filter(|_| !self.lacks_object_rights)
             .flat_map(|database| self.barred_from(database).into_iter().map(|role| (role, database.oid)));
         let (roles, databases): (Vec<u32>, Vec<u32>) = pairs.unzip();
+        let deleted: Vec<u32> = self.deleted.keys().copied().collect();
         session
             .value(
                 "end the sessions of roles that lost their access",
                 END,
-                &[&self.closed, &roles, &databases],
+                &[&self.closed, &roles, &databases, &deleted],
             )
             .await
     }
+}
+
+async fn add_object_rights(session: &Session, databases: &mut [SurveyedDatabase]) -> Result<(), SqlError> {
+    if databases.is_empty() {
+        return Ok(());
+    }
+    for row in session.rows(WHAT, OBJECT_RIGHTS, &[]).await? {
+        let (oid, holders): (u32, Vec<u32>) = (column(WHAT, &row, 0)?, column(WHAT, &row, 1)?);
+        if let Some(database) = databases.iter_mut().find(|database| database.oid == oid) {
+            database.holders.extend(holders);
+        }
+    }
+    Ok(())
 }
 
 /// A name that is not UTF-8 becomes the empty name, which matches nothing in `pg_hba.conf`.

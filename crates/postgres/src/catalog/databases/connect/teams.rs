@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 
 use crate::catalog::databases::registry::Registry;
-use crate::catalog::databases::{DatabasesError, in_transaction};
+use crate::catalog::databases::{DatabasesError, ObjectKind, in_transaction};
 use crate::catalog::roles::role_exists;
 use crate::server::quoting::quote_identifier;
 use crate::server::session::Session;
@@ -15,29 +15,35 @@ use crate::settings::TEAM_GROUP;
 const WHAT: &str = "change which databases teams may enter";
 
 /// Puts the roles of the namespaces `teams` into the group, also those that have no resource or a refused one.
+/// So it does for a team that was removed under an agent that had no group.
 ///
 /// `open_databases` are the UIDs of the PostgresDatabases that admit everybody. They admit the group from its first
 /// moment on, so that no team is refused until they are applied again.
 pub async fn ensure_teams(
     session: &Session,
+    cluster_namespace: &str,
     teams: &BTreeSet<&str>,
     open_databases: &BTreeSet<&str>,
 ) -> Result<(), DatabasesError> {
     const OUTSIDERS: &str = "SELECT ARRAY(SELECT rolname::text FROM pg_roles WHERE oid = ANY ($1::oid[])
                                AND oid NOT IN (SELECT member FROM pg_auth_members WHERE roleid = $2::text::regrole))";
     const NAMES: &str = "SELECT ARRAY(SELECT datname::text FROM pg_database WHERE oid = ANY ($1::oid[]))";
-    if teams.is_empty() {
-        return Ok(());
-    }
     in_transaction(session, async {
         let registry = Registry::read(session).await?;
+        // An entry with a standing may be from the cluster's own namespace at another site, or in the original of a copy.
+        let earlier = registry.entries().filter(|it| it.kind == ObjectKind::Role && it.standing.is_none());
+        let earlier = earlier.filter(|it| it.namespace.as_deref().is_some_and(|of| of != cluster_namespace));
+        let mut oids: Vec<u32> = earlier.filter_map(|role| role.oid).collect();
+        if teams.is_empty() && oids.is_empty() {
+            return Ok(());
+        }
         if ensure_team_group(session).await? {
             let oids: Vec<u32> = open_databases.iter().filter_map(|uid| registry.oid_of(uid)).collect();
             for database in session.value::<Vec<String>>(WHAT, NAMES, &[&oids]).await? {
                 admit_teams(session, &database, true).await?;
             }
         }
-        let oids: Vec<u32> = teams.iter().flat_map(|namespace| registry.roles_of(namespace)).collect();
+        oids.extend(teams.iter().flat_map(|namespace| registry.roles_of(namespace)));
         for role in session.value::<Vec<String>>(WHAT, OUTSIDERS, &[&oids, &TEAM_GROUP]).await? {
             set_team_membership(session, &role, true).await?;
         }

@@ -3,14 +3,14 @@
 //! A closed role keeps its objects and rights. A resource opens it again, and `ALTER ROLE … LOGIN` releases it from
 //! all resources. Tested by `tests/servers/databases/closing.rs`.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use crate::catalog::databases::registry::{Registry, RegistryEntry};
-use crate::catalog::databases::{Claim, DatabasesError, ExistingRole, ObjectKind, in_transaction};
+use crate::catalog::databases::{Claim, DatabasesError, ExistingRole, ObjectKind, RoleSpec, in_transaction};
 use crate::catalog::scram::Verifier;
-use crate::server::quoting::quote_identifier;
+use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{Session, column};
 
 /// Whether a role's login depends on a resource.
@@ -39,12 +39,26 @@ impl Standing {
 pub struct ListedRoles<'a> {
     /// As in [`crate::catalog::databases::Tenant`].
     pub cluster_identity: &'a str,
+    /// The resources in the cluster's namespace and in those that it allows.
     pub uids: BTreeSet<&'a str>,
+    /// The resources in other namespaces, which count as deleted.
+    pub not_allowed: BTreeSet<&'a str>,
+    /// The namespaces whose resources may be missing from the list.
+    pub incomplete_in: BTreeSet<&'a str>,
     /// The name that each resource requests.
     pub requests: Vec<(&'a str, Claim)>,
 }
 
 impl ListedRoles<'_> {
+    /// Whether it is certain that no resource declares the role.
+    fn lacks(&self, role: &RegisteredRole) -> bool {
+        let is_complete = match &role.entry.namespace {
+            Some(namespace) => !self.incomplete_in.contains(namespace.as_str()),
+            None => self.incomplete_in.is_empty(),
+        };
+        is_complete && !self.uids.contains(role.uid.as_str()) && !self.has_successor(role)
+    }
+
     /// Whether a resource may take the role over, and has not done so yet, for example because it has a mistake.
     fn has_successor(&self, role: &RegisteredRole) -> bool {
         self.requests.iter().any(|(name, claim)| {
@@ -118,14 +132,20 @@ pub async fn close_deleted_roles(
             let is_unmanaged = role.entry.standing.is_none() || role.is_released();
             let standing = if listed.uids.contains(role.uid.as_str()) {
                 is_unmanaged.then(|| applied_here.clone())
-            } else if listed.has_successor(&role) {
+            } else if !listed.lacks(&role) {
                 None
+            } else if role.entry.standing.is_none() && listed.not_allowed.contains(role.uid.as_str()) {
+                missing.insert(role.uid.clone());
+                Some(applied_here.clone())
             } else if is_unmanaged {
                 Some(Standing::Released)
             } else if role.entry.standing.as_ref() != Some(&applied_here) {
                 None
             } else if may_close.contains(&role.uid) {
-                tracing::info!(role = role.name, "closing a role, because its PostgresRole is deleted");
+                tracing::info!(
+                    role = role.name,
+                    "closing a role, because its PostgresRole is deleted or not allowed"
+                );
                 Some(Standing::Deleted)
             } else {
                 missing.insert(role.uid.clone());
@@ -136,6 +156,45 @@ pub async fn close_deleted_roles(
             }
         }
         Ok(missing)
+    })
+    .await
+}
+
+/// The names, by OID, of the roles that [`close_deleted_roles`] would close. This works on a standby too.
+pub(in crate::catalog::databases) async fn find_deleted_roles(
+    session: &Session,
+    listed: &ListedRoles<'_>,
+) -> Result<BTreeMap<u32, String>, DatabasesError> {
+    let registry = Registry::read(session).await?;
+    let applied_here = Some(Standing::Applied(listed.cluster_identity.to_owned()));
+    let roles = RegisteredRole::read_all(session, &registry).await?.into_iter();
+    let deleted = roles.filter(|role| role.entry.standing == applied_here && listed.lacks(role));
+    Ok(deleted.filter_map(|role| Some((role.entry.oid?, role.name))).collect())
+}
+
+/// Gives back the `LOGIN` that a restore in place has taken, although the rest of the role's resource cannot be
+/// applied. The role gets the resource's password, because that in the backup may have been replaced since.
+pub(super) async fn reopen_restored_role(session: &Session, role: &RoleSpec) -> Result<(), DatabasesError> {
+    in_transaction(session, async {
+        let mut registry = Registry::read(session).await?;
+        let uid = &role.claim.uid;
+        let Some(mut entry) = registry.of(uid, ObjectKind::Role, &role.name).cloned() else { return Ok(()) };
+        let Some(existing) = ExistingRole::read(session, &role.name).await? else { return Ok(()) };
+        let is_closed = entry.standing == Some(Standing::Restored) && entry.login == Some(false);
+        if !is_closed || !role.login || existing.login || entry.oid != Some(existing.oid) {
+            return Ok(());
+        }
+        let name = quote_identifier(&role.name)?;
+        if has_former_password(&registry, uid, &role.name, &existing) {
+            let Some(password) = &role.password else { return Ok(()) };
+            let set = format!("ALTER ROLE {name} PASSWORD {}", quote_literal(password.verifier.as_str())?);
+            session.secret_batch("set the password of a role", &set).await?;
+            entry.password = Some(password.verifier.salt_text());
+        }
+        session.batch("open a restored role", &format!("ALTER ROLE {name} LOGIN")).await?;
+        entry.login = Some(true);
+        entry.standing = role.claim.tenant.as_ref().map(|it| Standing::Applied(it.cluster_identity.clone()));
+        registry.claim(session, uid, entry).await
     })
     .await
 }
