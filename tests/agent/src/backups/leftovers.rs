@@ -68,10 +68,27 @@ pub(super) async fn restore_is_not_repeated_unasked(cluster: &BackedUpCluster) -
     go_back("late");
     it.live("0,1,2").await?;
 
-    // This is what a restore in place gets.
+    // The user has deleted the directories that showed where the newest one comes from.
     it.lose("fifth")?;
+    use_restore(cluster, &json!({"clusterUid": "fourth"}));
+    it.live("0,1,2,3").await?;
+    it.lose("sixth")?;
+    fs::remove_dir_all(it.directory("fourth"))?;
+    go_back("late");
+    it.expect_refusal(&["may have been carried out before", &format!("{WAY_OUT}fifth")]).await?;
+
+    // The directory to restore can be read, but the repository has too many entries to be searched.
+    for number in 0..1000 {
+        fs::write(it.directory(&format!("other-{number}")), "")?;
+    }
+    cluster.member("pg-0").start();
+    cluster.wait_for_words(&["until the repository main shows", &format!("{WAY_OUT}all")]).await?;
+    // A restore in place gets this value too.
     cluster.change_settings(&json!({"ignoreBackups": "all"}));
-    it.live("0,1,2").await
+    cluster.wait_for_backups(1).await?;
+    let rows = cluster.query("pg-0", "SELECT count(*)::text FROM public.kept").await?;
+    ensure!(rows == "3", "the restored database has {rows} rows");
+    Ok(())
 }
 
 pub(super) async fn stale_repository_is_not_complete(cluster: &BackedUpCluster) -> anyhow::Result<()> {
@@ -117,6 +134,20 @@ pub(super) async fn stale_repository_is_not_complete(cluster: &BackedUpCluster) 
     it.live("0,1,2,3,4").await?;
     let restored = &cluster.status()["restored"];
     ensure!(restored["doubtfulRepository"] == "offsite", "{restored}");
+
+    // Offsite has the later segment, but only after a gap.
+    it.lose("fifth")?;
+    let copy = cluster.store.path("offsite").with_file_name("fourth");
+    copy_directory(&it.directory("fourth"), &copy)?;
+    let later = copy.join(format!("archive/postgres/{}-1/000000FF00000000", cluster.settings().version));
+    fs::create_dir(&later)?;
+    fs::write(later.join(format!("000000FF00000000000000FF-{:040}.zst", 0)), "later")?;
+    offsite["s3"] = cluster.store.repository("offsite")["s3"].clone();
+    use_offsite(&offsite);
+    use_restore(cluster, &json!({"clusterUid": "fourth"}));
+    it.live("0,1,2,3,4,5").await?;
+    let restored = &cluster.status()["restored"];
+    ensure!(restored["doubtfulRepository"] == "offsite", "after a gap: {restored}");
     Ok(())
 }
 
@@ -157,5 +188,9 @@ pub(super) async fn copy_leaves_the_original_alone(cluster: &BackedUpCluster) ->
     // This would fail if it connected to the publisher to drop the slot.
     run("DROP SUBSCRIPTION feed").await?;
     ensure!(cluster.member("pg-0").log(true).contains(r#""slots":"feed""#), "the slot is not named");
-    Ok(())
+
+    // The copy has taken the place of its original.
+    it.lose("again")?;
+    cluster.change_settings(&json!({"original": {"name": "old", "stopped": true}}));
+    it.expect_refusal(&["was carried out before", &format!("{WAY_OUT}copy")]).await
 }

@@ -16,7 +16,7 @@ use super::init_attempt::InitAttempt;
 use super::init_sql::wait_until_unwanted;
 use crate::acts::context::Context;
 use crate::backups::reading::chain;
-use crate::backups::reading::directories::Owner;
+use crate::backups::reading::directories::{Directory, Owner};
 use crate::backups::reading::survey::{self, Contents, Found, Survey};
 
 /// After this time without an answer, the status names the repository. pgBackRest retries for minutes.
@@ -48,6 +48,21 @@ pub(super) async fn ensure_none(context: &Context, attempt: &InitAttempt, plan: 
         survey.answered.push(contents?);
     }
     ensure_ignored(wanted, survey.backed_up_by(owner_of(wanted)), &format!("the cluster would {plan}"))
+}
+
+/// Waits for the repository that a restore reads, if the cluster also writes to it. The restore needs that store
+/// anyway, so this delays no recovery from another one.
+pub(super) async fn await_source<'a>(
+    context: &Context,
+    wanted: &MemberSettings,
+    repository: &'a Repository,
+) -> anyhow::Result<Contents<'a>> {
+    let contents = tokio::select! {
+        contents = Box::pin(await_contents(context, wanted, repository)) => Ok(contents),
+        why = wait_until_unwanted(context, |now| now.ignore_backups == wanted.ignore_backups) => Err(anyhow::anyhow!(why)),
+    };
+    context.act_progress.note("reading the repository", 0, None);
+    contents
 }
 
 async fn await_contents<'a>(
@@ -88,6 +103,16 @@ pub(super) fn target_of(restore: &Restore) -> Option<Value> {
         .then(|| json!({"target": target, "repositoryAsOf": repository_as_of, "backup": backup}))
 }
 
+/// Whether the cluster's own backups can speak against this restore.
+pub(super) fn is_checked(wanted: &MemberSettings, restore: &Restore) -> bool {
+    // Such a copy gets the present data of its original, as one does that is refreshed every night. But a copy may
+    // have taken the place of an original that is stopped.
+    let is_refresh = restore.cluster.is_some()
+        && target_of(restore).is_none()
+        && !wanted.original.as_ref().is_some_and(|it| it.stopped);
+    !is_refresh && !are_all_ignored(wanted)
+}
+
 /// Fails if the cluster has backups from after the same restore of the directory `uid`. Another directory or
 /// target is a new decision of the user.
 pub(super) fn ensure_not_repeated(
@@ -97,13 +122,19 @@ pub(super) fn ensure_not_repeated(
     survey: &Survey<'_>,
 ) -> anyhow::Result<()> {
     let target = target_of(restore);
-    // This copy gets the present data of its original, as one does that is refreshed every night.
-    if restore.cluster.is_some() && target.is_none() {
-        return Ok(());
-    }
+    // A repository that was added later, or was away for a while, lacks some of the links.
+    let mut all: Vec<Directory> = survey.all().map(|it| it.directory.clone()).collect();
+    all.sort_by_key(|it| it.name.is_none());
     let mut later = survey.backed_up_by(owner_of(wanted));
-    later.retain(|it| chain::came_from_restore(&it.contents.directories, it.directory, uid, target.as_ref()));
-    ensure_ignored(wanted, later, "this restore was carried out before, and would lack all writes since")
+    let is_repeated = |it: &Found<'_, '_>| chain::came_from_restore(&all, it.directory, uid, target.as_ref());
+    later.retain(|it| is_repeated(it) || chain::find_lost_link(&all, it.directory, uid).is_some());
+    let problem = if later.iter().any(is_repeated) {
+        "this restore was carried out before, and would lack all writes since"
+    } else {
+        "this restore may have been carried out before (an earlier directory that would tell is not there), and \
+         would lack all writes since"
+    };
+    ensure_ignored(wanted, later, problem)
 }
 
 fn ensure_ignored(wanted: &MemberSettings, found: Vec<Found<'_, '_>>, problem: &str) -> anyhow::Result<()> {

@@ -152,7 +152,8 @@ async fn copy_and_replay(
 
     let (plan, end) = replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
-    restored.doubtful_repository = selected.doubtful.filter(|_| !end::is_confirmed(&restored, &original));
+    let doubtful = selected.doubtful.filter(|_| !end::is_confirmed(&restored, &original));
+    restored.doubtful_repository = selected.unchecked.or(doubtful);
     // The verification can take hours, and WAL that is archived meanwhile must not count as restored.
     let last_segment = source.await_info().await.0.last_segment().map(str::to_owned);
     // A user who names a timeline has chosen among them.

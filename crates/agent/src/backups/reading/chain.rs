@@ -124,6 +124,14 @@ pub(crate) fn came_from_restore(
     })
 }
 
+/// The missing directory at which the links from `later` end, if it may have come from a restore of `uid`.
+pub(crate) fn find_lost_link<'a>(all: &'a [Directory], later: &'a Directory, uid: &str) -> Option<&'a str> {
+    let oldest = links_of(all, later).last()?.cluster_uid.as_str();
+    let is_missing = all.iter().all(|it| it.uid != oldest);
+    let is_before = all.iter().any(|it| it.uid == uid && descends_from(all, it, oldest));
+    (is_missing && !is_before && !descends_from(all, later, uid)).then_some(oldest)
+}
+
 pub(crate) fn descends_from(all: &[Directory], later: &Directory, uid: &str) -> bool {
     link_to(all, later, uid).is_some()
 }
@@ -258,6 +266,23 @@ mod tests {
                 expected,
                 "{what}"
             );
+        }
+    }
+
+    #[test]
+    fn a_deleted_directory_may_hide_a_restore_unless_it_is_older() {
+        for (store, expected, what) in [
+            ("a; c from=b", Some("b"), "the directory of the restore was deleted"),
+            ("c from=b; d from=c", Some("b"), "and the source is in another repository"),
+            ("c from=a", None, "the link tells"),
+            ("a from=b; c from=a", None, "the link tells, although an older one is lost"),
+            ("a from=b", None, "the restored directory itself"),
+            ("c from=b; a from=c; d from=c", None, "the lost one is before the restored one"),
+            ("a; b; c from=b", None, "a whole chain of its own"),
+            ("a; c", None, "created empty"),
+        ] {
+            let all = directories(store);
+            assert_eq!(find_lost_link(&all, all.last().unwrap(), "a"), expected, "{what}");
         }
     }
 

@@ -30,6 +30,10 @@ pub(crate) struct Survey<'a> {
     pub(crate) silent: Vec<&'a Repository>,
 }
 
+pub(super) fn subdirectory_of(repository: &Repository) -> String {
+    format!("survey-{}", repository.name.replace('/', "."))
+}
+
 /// Also reads where the archive of the directory `restored` ends, whoever owns it.
 pub(crate) async fn read_contents<'a>(
     context: &BackupContext,
@@ -37,8 +41,7 @@ pub(crate) async fn read_contents<'a>(
     owner: Owner<'_>,
     restored: Option<&str>,
 ) -> anyhow::Result<Contents<'a>> {
-    let subdirectory = format!("survey-{}", repository.name.replace('/', "."));
-    let parent = open(context, repository, None, &subdirectory).await?;
+    let parent = open(context, repository, None, &subdirectory_of(repository)).await?;
     let mut directories = directories::read_all(&parent, owner).await?;
     let is_unread = |it: &Directory| Some(it.uid.as_str()) == restored && !it.belongs_to(owner);
     if let Some(index) = directories.iter().position(is_unread) {
@@ -48,7 +51,8 @@ pub(crate) async fn read_contents<'a>(
     Ok(Contents { repository, directories })
 }
 
-/// Tries a backup volume until it answers, because its pod starts together with the members.
+/// Tries a backup volume until it answers, because its pod starts together with the members. Does the same with a
+/// store that the cluster writes to, which may have its newest backups, and whose Secret may arrive late.
 async fn read_once_up<'a>(
     context: &BackupContext,
     repository: &'a Repository,
@@ -57,8 +61,12 @@ async fn read_once_up<'a>(
 ) -> anyhow::Result<Contents<'a>> {
     loop {
         let contents = Box::pin(read_contents(context, repository, owner, restored)).await;
-        if contents.is_ok() || repository.volume.is_none() {
-            return contents;
+        match contents {
+            Err(error) if repository.volume.is_some() || !repository.read_only => {
+                let error = format!("{error:#}");
+                tracing::info!(repository = repository.name, error, "the repository is asked again");
+            }
+            contents => return contents,
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

@@ -13,8 +13,9 @@ use crate::backups::open;
 use crate::backups::reading::chain::{self, Choice, Doubt};
 use crate::backups::reading::directories::{self, Owner};
 use crate::backups::reading::lineage::Lineage;
+use crate::backups::reading::reach;
 use crate::backups::reading::source::{self, SUBDIRECTORY};
-use crate::backups::reading::survey::{self, Contents, Survey};
+use crate::backups::reading::survey::{self, Contents, Found, Survey};
 
 const NOT_KNOWN: &str = "the cluster is not created until the repository shows whether it has backups \
     of it (with a new bucket or prefix, it begins without its earlier data)";
@@ -27,6 +28,9 @@ pub(super) struct Selection<'a> {
     pub(super) later: Option<String>,
     /// The name of another repository that may have more of the selected directory.
     pub(super) doubtful: Option<String>,
+    /// The name of a repository that did not answer, and may have backups from after the same restore. This doubt
+    /// stays even if the restore reaches its target.
+    pub(super) unchecked: Option<String>,
 }
 
 /// Returns `None` if the restore is optional, and no store shows a backup of this cluster.
@@ -44,11 +48,22 @@ pub(super) async fn select<'a>(
     let uid = Box::pin(find_directory(&parent, spec, restore, owner)).await?;
     // A restore in place has compared the repositories with its original.
     if restore.target.is_some() && earlier_backups::are_all_ignored(wanted) {
-        return Ok(Some(Selection { repository: spec, uid, later: None, doubtful: None }));
+        return Ok(Some(Selection { repository: spec, uid, later: None, doubtful: None, unchecked: None }));
     }
-    let surveyed = repositories(wanted).filter(|it| it.name != spec.name || !it.read_only).collect();
-    let survey = Box::pin(Survey::read(&context.backups, surveyed, owner, Some(&uid))).await;
-    earlier_backups::ensure_not_repeated(wanted, restore, &uid, &survey)?;
+    let is_checked = earlier_backups::is_checked(wanted, restore);
+    let awaited = if is_checked && !spec.read_only {
+        Some(Box::pin(earlier_backups::await_source(context, wanted, spec)).await?)
+    } else {
+        None
+    };
+    let is_source_surveyed = awaited.is_none() && !spec.read_only;
+    let surveyed = repositories(wanted).filter(|it| it.name != spec.name || is_source_surveyed).collect();
+    let mut survey = Box::pin(Survey::read(&context.backups, surveyed, owner, Some(&uid))).await;
+    survey.answered.extend(awaited);
+    if is_checked {
+        earlier_backups::ensure_not_repeated(wanted, restore, &uid, &survey)?;
+    }
+    let unchecked = survey.silent.iter().find(|it| is_checked && !it.read_only).map(|it| it.name.clone());
 
     // A copy of another cluster is meant to lack the writes of earlier copies.
     let is_newest_wanted = restore.target.is_none() && restore.cluster.is_none();
@@ -58,22 +73,26 @@ pub(super) async fn select<'a>(
     }
     // With `repositoryAsOf`, the user has chosen to leave out what came later.
     if as_of.is_some() || repositories(wanted).count() == 1 {
-        return Ok(Some(Selection { repository: spec, uid, later, doubtful: None }));
+        return Ok(Some(Selection { repository: spec, uid, later, doubtful: None, unchecked }));
     }
     // Read this last, because an original that still runs makes every archive longer.
     let last_segment = parent.below(&uid).last_listed_segment().await?;
-    let longer = survey.find_longer(&uid, last_segment.as_deref());
-    if let Some(longer) = longer.filter(|it| is_newest_wanted && it.directory.last_backup.is_some()) {
-        let (name, other) = (&spec.name, &longer.contents.repository.name);
+    let last_segment = last_segment.as_deref();
+    if is_newest_wanted
+        && let Some(better) =
+            Box::pin(reach::find_better(&context.backups, &survey, spec, &uid, last_segment)).await
+    {
+        let (name, other) = (&spec.name, &better.contents.repository.name);
         bail!(
-            "the repository {name} lacks the last WAL of the directory {uid}, which {other} has: set \
+            "the archive of the directory {uid} is less complete in the repository {name} than in {other}: set \
              bootstrap.restore.repository to {other}; to give up those writes, take {other} out of spec.backup \
              until the cluster is ready"
         );
     }
+    let longer = survey.find_longer(&uid, last_segment);
     let silent = survey.silent.iter().copied().find(|it| it.name != spec.name);
     let doubtful = longer.map(|it| it.contents.repository).or(silent).map(|it| it.name.clone());
-    Ok(Some(Selection { repository: spec, uid, later, doubtful }))
+    Ok(Some(Selection { repository: spec, uid, later, doubtful, unchecked }))
 }
 
 fn repositories(wanted: &MemberSettings) -> impl Iterator<Item = &Repository> {
@@ -150,8 +169,12 @@ async fn select_from_chain<'a>(
     let others = repositories(wanted).filter(|it| it.name != spec.name && !it.read_only).collect();
     let mut survey = Box::pin(Survey::read(&context.backups, others, owner, None)).await;
     survey.answered.insert(0, Contents { repository: spec, directories: all.clone() });
-    if let Some(selection) = select_newest(&survey, owner)? {
-        return Ok(Some(selection));
+    if let Some(newest) = find_newest(&survey, owner)? {
+        let Found { contents, directory } = newest;
+        let last = directory.last_segment.as_deref();
+        let better = reach::find_better(&context.backups, &survey, contents.repository, &directory.uid, last);
+        let best = Box::pin(better).await.unwrap_or(newest);
+        return Ok(Some(selection_of(&survey, owner, best)));
     }
     // The names need no key, so a wrong one would go unnoticed.
     for directory in all.iter().filter(|it| it.belongs_to(owner)) {
@@ -173,7 +196,7 @@ async fn select_from_chain<'a>(
 }
 
 /// Chooses among the repositories. Fails if one has a newer backup that the chain does not lead to.
-fn select_newest<'a>(survey: &Survey<'a>, owner: Owner<'_>) -> anyhow::Result<Option<Selection<'a>>> {
+fn find_newest<'s, 'a>(survey: &'s Survey<'a>, owner: Owner<'_>) -> anyhow::Result<Option<Found<'s, 'a>>> {
     let newest = survey.find_newest(owner);
     let unexplained = survey.backed_up_by(owner).into_iter().find(|other| {
         newest.is_none_or(|newest| {
@@ -190,17 +213,21 @@ fn select_newest<'a>(survey: &Survey<'a>, owner: Owner<'_>) -> anyhow::Result<Op
             other.directory
         );
     }
-    let Some(newest) = newest else { return Ok(None) };
+    Ok(newest)
+}
+
+fn selection_of<'a>(survey: &Survey<'a>, owner: Owner<'_>, newest: Found<'_, 'a>) -> Selection<'a> {
     let (repository, directory) = (newest.contents.repository, newest.directory);
     tracing::info!(repository = repository.name, %directory, "this is the cluster's last directory with a backup");
     let longer = survey.find_longer(&directory.uid, directory.last_segment.as_deref());
     let doubtful = longer.map(|it| it.contents.repository).or(survey.silent.first().copied());
-    Ok(Some(Selection {
+    Selection {
         repository,
         uid: directory.uid.clone(),
         later: survey.find_later(owner, &directory.uid),
         doubtful: doubtful.map(|it| it.name.clone()),
-    }))
+        unchecked: None,
+    }
 }
 
 /// This only adds a warning, so a store that does not answer must not prevent the restore.
