@@ -9,7 +9,7 @@ use super::*;
 
 const GROUPS: &str =
     "SELECT coalesce(string_agg(DISTINCT roleid::regrole::text, ' '), '') FROM pg_auth_members
-                       WHERE member = 'login'::regrole";
+                       WHERE member = 'login'::regrole AND roleid::regrole::text <> 'matriarch_teams'";
 
 async fn join(session: &Session, role: &mut RoleSpec, groups: &[&str]) -> Result<(), DatabasesError> {
     role.member_of = groups.iter().map(|group| (*group).to_owned()).collect();

@@ -346,8 +346,11 @@ fn namespace_of(released_role: &str) -> &'static str {
 }
 
 each_major!(objects_and_passwords_of_the_second_release_outlive_an_upgrade, async |lab| {
-    const OBJECTS: &str = "SELECT concat((SELECT string_agg(role::text, ' ' ORDER BY oid) FROM pg_authid role),
-                                         (SELECT string_agg(m::text, ' ' ORDER BY m::text) FROM pg_auth_members m),
+    // The upgrade adds only the group by which `pg_hba.conf` knows the teams' roles.
+    const OBJECTS: &str = "SELECT concat((SELECT string_agg(role::text, ' ' ORDER BY oid) FROM pg_authid role
+                                           WHERE rolname <> 'matriarch_teams'),
+                                         (SELECT string_agg(m::text, ' ' ORDER BY m::text) FROM pg_auth_members m
+                                           WHERE roleid::regrole::text <> 'matriarch_teams'),
                                          (SELECT string_agg(concat(oid, datname, datdba), ' ' ORDER BY oid) FROM pg_database))";
     let one = alone(&lab).await;
     let Released { mut roles, database_uid: uid, inside } = released_state(&one).await;
