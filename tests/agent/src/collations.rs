@@ -1,13 +1,14 @@
 //! Tests that a member with a new image serves only if its collations are the previous image's, or accepted.
 //! A collation with a made-up version stands in for data from another image.
 
+use std::env::consts::ARCH;
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::names::NEW_IMAGE_VARIABLE;
 use postgres::Session;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use crate::member::LocalMember;
 use crate::test_cluster::{TestCluster, until};
@@ -37,7 +38,40 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     cluster.wait_for_roles("the leader to be alone", "pg-0", None).await?;
     expect_refusal(cluster, leader).await?;
     cluster.change_settings(&json!({"acceptCollationChangeOf": "new"}));
-    wait_until_open(leader).await
+    wait_until_open(leader).await?;
+
+    // No roll-out announces a moved tag, or another image on retained volumes.
+    refuse_until_accepted(cluster, leader, &json!({"platform": format!("{ARCH}-libraries-1")}), "names_pkey")
+        .await
+}
+
+/// Restarts the member outside of a roll-out, on a volume with this note.
+async fn refuse_until_accepted(
+    cluster: &TestCluster,
+    member: &LocalMember,
+    noted: &Value,
+    index: &str,
+) -> Result<()> {
+    member.kill();
+    cluster.change_settings(&json!({"acceptCollationChangeOf": "another"}));
+    fs::write(note(member), noted.to_string())?;
+    member.start();
+    until("the refusal without a roll-out", || {
+        let refused = &cluster.status()["lastRefusedImage"];
+        let is_new = refused["image"] != "new" && refused["message"].to_string().contains(index);
+        let is_stopped = member.process(": checkpointer").is_none();
+        (is_new && is_stopped).then_some(()).ok_or_else(|| refused.to_string())
+    })
+    .await?;
+    ensure!(!is_open(member), "{} has admitted clients", member.name);
+    let platform = cluster.status()["lastRefusedImage"]["image"].clone();
+    cluster.change_settings(&json!({"acceptCollationChangeOf": platform}));
+    wait_until_open(member).await?;
+    until("the note of the platform", || {
+        let text = fs::read_to_string(note(member)).unwrap_or_default();
+        text.contains(&platform.to_string()).then_some(()).ok_or(text)
+    })
+    .await
 }
 
 /// A copy of a module stands in for an extension that only the previous image has.

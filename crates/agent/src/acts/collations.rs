@@ -7,6 +7,7 @@
 
 mod extensions;
 pub(crate) mod monitor;
+mod platform;
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,6 +34,9 @@ struct CollationNote {
     versions: CollationVersions,
     /// The UID of the last pod that passed. It is never checked again, because its roll-out may be over.
     passed_pod: Option<String>,
+    /// The [`platform::name`] of that image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    platform: Option<String>,
 }
 
 impl CollationNote {
@@ -59,17 +63,22 @@ impl CollationNote {
 /// Whether this pod may serve with its image.
 pub(crate) struct ImageCheck {
     is_pending: AtomicBool,
+    /// The image that a roll-out has brought, unless this pod had passed when the agent started.
+    new_image: Option<String>,
+    platform: String,
     refusal: OnceLock<RefusedImage>,
 }
 
 impl ImageCheck {
     pub(crate) async fn load(config: &AgentConfig) -> Self {
-        let is_pending = config.new_image.is_some()
-            && CollationNote::load(&config.layout()).await.passed_pod.as_ref() != Some(&config.pod_uid);
-        let missing = is_pending.then(extensions::find_missing_files).flatten();
+        let (note, platform) = (CollationNote::load(&config.layout()).await, platform::name());
+        let new_image =
+            config.new_image.clone().filter(|_| note.passed_pod.as_ref() != Some(&config.pod_uid));
+        let is_pending = new_image.is_some() || note.platform.is_some_and(|noted| noted != platform);
+        let missing = new_image.is_some().then(extensions::find_missing_files).flatten();
         let refusal = missing
             .map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, extensions::MOUNTED_FIELD, &why)));
-        Self { is_pending: is_pending.into(), refusal: refusal.unwrap_or_default() }
+        Self { is_pending: is_pending.into(), new_image, platform, refusal: refusal.unwrap_or_default() }
     }
 
     pub(crate) fn is_pending(&self) -> bool {
@@ -105,10 +114,15 @@ pub(super) fn refusal(context: &Context) -> Option<&RefusedImage> {
 
 /// Succeeds if this pod may serve. Stops PostgreSQL if its image changes a collation.
 pub(super) async fn check_new_image(context: &Context) -> anyhow::Result<()> {
-    match context.config.new_image.as_ref().filter(|_| context.image_check.is_pending()) {
-        Some(image) => Box::pin(compare_with_previous(context, image)).await,
-        None => Ok(()),
+    if !context.image_check.is_pending() {
+        return Ok(());
     }
+    match &context.image_check.new_image {
+        Some(image) => Box::pin(compare_with_previous(context, image)).await?,
+        None => Box::pin(platform::check(context)).await?,
+    }
+    context.image_check.is_pending.store(false, Ordering::Release);
+    Ok(())
 }
 
 async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result<()> {
@@ -144,9 +158,8 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
             );
         }
     }
-    CollationNote { versions, passed_pod: Some(pod_uid) }.store(layout).await?;
-    context.image_check.is_pending.store(false, Ordering::Release);
-    Ok(())
+    let platform = Some(context.image_check.platform.clone());
+    CollationNote { versions, passed_pod: Some(pod_uid), platform }.store(layout).await
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! Tells the members of a roll-out that an image is new, so that they check collations (decision 79) and extensions.
 //!
 //! The mark is neither in the template's hash nor in the last good template. So it replaces no pod, and a member
-//! never refuses the image that a roll-out goes back to.
+//! does not take the image that a roll-out goes back to for a new one.
 
 use api::names;
 use k8s_openapi::api::core::v1::{EnvVar, PodTemplateSpec};

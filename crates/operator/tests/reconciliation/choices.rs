@@ -201,7 +201,8 @@ fn the_users_own_image_can_be_reverted() {
 #[test]
 fn a_restore_in_place_starts_no_postponed_update() {
     let former = made().0.image.unwrap();
-    let mut restored = with_spec(&format!("  update: {{strategy: manual}}\n  version: 17\n  image: {former}"));
+    let mut restored =
+        with_spec(&format!("  update: {{strategy: manual}}\n  version: 17\n  image: {former}"));
     restored.metadata.annotations = Some([(IN_PLACE_RESTORE.to_owned(), "journal".to_owned())].into());
     let (new, _) = found_at(THURSDAY, &restored, &nothing(), &newer_image()).unwrap();
     let (proved, _) = found_at(THURSDAY, &restored, &left_by(&new), &newer_image()).unwrap();

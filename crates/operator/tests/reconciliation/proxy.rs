@@ -206,10 +206,9 @@ fn the_ordinary_keys_move_to_a_default_proxy_once_it_serves() {
     let direct = secrets::app(&plain, None, "password", "CA", None);
     let both = secrets::app(&beside, Some(&direct), "password", "CA", Some(&routed));
     assert_eq!(key(&both, "libpq-uri"), key(&direct, "libpq-uri"));
-    assert!(
-        key(&both, "proxy-libpq-uri")
-            .contains("@pg-pgproxy.shop.svc:5432/app?sslmode=require&channel_binding=require&connect_timeout=32&")
-    );
+    assert!(key(&both, "proxy-libpq-uri").contains(
+        "@pg-pgproxy.shop.svc:5432/app?sslmode=require&channel_binding=require&connect_timeout=32&"
+    ));
     assert!(key(&both, "proxy-read-uri").contains("@pg-pgproxy-read.shop.svc:5432/app"));
     let alone = secrets::app(&accepted("  proxy: {}\n  instances: 1"), None, "password", "CA", None);
     assert_eq!(key(&alone, "proxy-read-host"), "pg-pgproxy.shop.svc", "there is no standby");

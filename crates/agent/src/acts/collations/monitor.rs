@@ -100,8 +100,9 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
         versions.clear();
     }
     versions.extend(survey.unrecorded_versions());
-    if versions != note.versions {
-        CollationNote { versions, ..note }.store(layout).await?;
+    let platform = Some(context.image_check.platform.clone());
+    if versions != note.versions || platform != note.platform {
+        CollationNote { versions, platform, ..note }.store(layout).await?;
     }
     extensions::note_modules(&context.server).await?;
     match survey.unread {
