@@ -15,7 +15,8 @@ use crate::test_cluster::{TestCluster, until};
 
 const SCHEMA: &str = "SET synchronous_commit = remote_apply; SET search_path = public;
     CREATE COLLATION german (provider = icu, locale = 'de', version = '1');
-    CREATE TABLE names (name text COLLATE german PRIMARY KEY)";
+    CREATE TABLE names (name text COLLATE german PRIMARY KEY);
+    CREATE EXTENSION pg_trgm; CREATE INDEX trigrams ON names USING gin (name gin_trgm_ops)";
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     cluster.start_both().await?;
@@ -42,7 +43,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
 
     // No roll-out announces a moved tag, or another image on retained volumes.
     refuse_until_accepted(cluster, leader, &json!({"platform": format!("{ARCH}-libraries-1")}), "names_pkey")
-        .await
+        .await?;
+    refuse_until_accepted(cluster, leader, &json!({"platform": "other-libraries-1"}), "pg_trgm indexes").await
 }
 
 /// Restarts the member outside of a roll-out, on a volume with this note.
@@ -52,8 +54,15 @@ async fn refuse_until_accepted(
     noted: &Value,
     index: &str,
 ) -> Result<()> {
+    // The next start begins with the settings on the volume, which must not accept the platform.
+    cluster.change_settings(&json!({"acceptCollationChangeOf": index}));
+    until("the settings on the volume", || {
+        let kept = fs::read_to_string(member.layout.state_directory().join("kept/settings.json"))
+            .unwrap_or_default();
+        kept.contains(index).then_some(()).ok_or(kept)
+    })
+    .await?;
     member.kill();
-    cluster.change_settings(&json!({"acceptCollationChangeOf": "another"}));
     fs::write(note(member), noted.to_string())?;
     member.start();
     until("the refusal without a roll-out", || {

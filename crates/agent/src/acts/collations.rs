@@ -143,8 +143,12 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
     let versions = survey.unrecorded_versions();
     if !is_accepted(context, image) {
         let accept = format!("to use the image anyway, set spec.update.acceptCollationChangeOf to {image}");
-        if let Some(change) = survey.change_from(&CollationNote::load(layout).await.versions) {
+        let note = CollationNote::load(layout).await;
+        let change = survey.change_from(&note.versions).map(|change| {
             tracing::warn!(?change, "the new image is refused for its collations");
+            change.to_string()
+        });
+        if let Some(change) = change.or_else(|| platform::find_harm_of_processor(&survey, &note)) {
             let message = format!("{change}; {accept}, and then follow docs/reference/collations.md");
             let refused = RefusedImage { image: image.to_owned(), pod_uid, message: message.clone() };
             context.image_check.refusal.get_or_init(|| refused);

@@ -1,5 +1,6 @@
 //! Notices other libraries than those that last served on the volume, when no roll-out announces them: a tag has
-//! moved, or a new cluster has adopted the volume. It needs no server, so other starts wait for no survey.
+//! moved, a new cluster has adopted the volume, or the pod runs on another kind of processor. That needs no server,
+//! so other starts wait for no survey.
 
 use std::env::consts::ARCH;
 use std::path::Path;
@@ -58,10 +59,23 @@ pub(super) async fn check(context: &Context) -> anyhow::Result<()> {
 
 /// Describes the harm, and how to avoid it.
 fn find_harm(survey: &CollationSurvey, note: &CollationNote) -> Option<String> {
+    if let Some(harm) = find_harm_of_processor(survey, note) {
+        return Some(harm);
+    }
     // An image with the catalog's versions passes, because a failed roll-out must be able to go back to it.
     let change = survey.change_from_catalog().and(survey.change_from(&note.versions))?;
     tracing::warn!(?change, "the image is refused for its collations");
     Some(format!("{change}; set spec.image to the image that last ran on this volume"))
+}
+
+/// Describes the indexes that another kind of processor has written, and that this one reads differently.
+pub(super) fn find_harm_of_processor(survey: &CollationSurvey, note: &CollationNote) -> Option<String> {
+    let former = note.platform.as_deref()?.split('-').next().filter(|it| *it != ARCH)?;
+    let indexes = survey.unportable_indexes()?;
+    Some(format!(
+        "this volume was last used on {former}, so on {ARCH} these pg_trgm indexes can miss rows: {indexes}; \
+         select the former kubernetes.io/arch in spec.scheduling.nodeSelector"
+    ))
 }
 
 #[cfg(test)]
