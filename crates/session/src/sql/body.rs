@@ -139,6 +139,8 @@ fn scan_code(tokens: Lexer<'_>, piece: Piece, found: &mut Statement) -> bool {
                 found.usage.deeds |= Deeds::WRITES.only_if(token.is_any(&WRITING));
                 if token.is("execute") && executes_computed(cursor.ahead) {
                     found.usage.add(Key::COMPUTED);
+                    // A statement that the body gets as a whole may be `SET ROLE`.
+                    found.dirties |= !shows_command(cursor.ahead);
                 }
             }
             _ => {}
@@ -154,6 +156,21 @@ fn executes_computed(mut rest: Lexer<'_>) -> bool {
         (Token::String(_), next) => next != Token::Symbol(b';') && !next.is_any(&["into", "using", "loop"]),
         (first, _) => !first.is_any(&["function", "procedure", "on"]),
     }
+}
+
+/// Whether the expression after `EXECUTE` spells out the first word of its statement, as `format('INSERT …')` does.
+fn shows_command(mut rest: Lexer<'_>) -> bool {
+    let text = loop {
+        match rest.read() {
+            Token::String(text) => break text,
+            // Other languages put strings in double quotes.
+            Token::Quoted(text) if !rest.syntax.comments => break text,
+            Token::Symbol(b'(') => {}
+            token if token.is("format") => {}
+            _ => return false,
+        }
+    };
+    text.raw.trim_ascii_start().first().is_some_and(u8::is_ascii_alphabetic)
 }
 
 fn scan_string(text: &[u8], syntax: Syntax, piece: Piece, found: &mut Statement) -> bool {
