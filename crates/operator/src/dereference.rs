@@ -191,15 +191,15 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
 }
 
 /// Whether a decision depends on the settings that the members have now. They stand in for missing `Choices`,
-/// show how far a stop has got and which mode and libraries are in force, and remember zones and a replay
-/// time that was refused.
+/// show how far a stop has got and which mode and libraries are in force, and remember zones and how
+/// far shadows replay.
 pub fn needs_settings(cluster: &PostgresCluster, templates: Option<&ConfigMap>) -> bool {
     templates.and_then(Choices::from_config_map).is_none()
         || cluster.spec.instances == 0
         || cluster.spec.durability.mode == api::DurabilityMode::Async
         || cluster.spec.durability.across_zones
         || !cluster.spec.postgres.extension_images.is_empty()
-        || cluster.annotations().keys().any(|key| key.starts_with(names::labels::REPLAY_PREFIX))
+        || cluster.spec.pools.iter().any(|pool| pool.role == api::PoolRole::Delayed)
 }
 
 /// The settings of a site hold the request that its members work on, and a `site` that has left the spec.

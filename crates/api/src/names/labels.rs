@@ -125,7 +125,7 @@ pub const IN_PLACE_RESTORE: &str = "matriarch.dev/in-place-restore";
 pub const IGNORE_BACKUPS: &str = "matriarch.dev/ignore-backups";
 
 /// With the name of a pool appended, an annotation on a PostgresCluster that holds the delayed standbys of that pool:
-/// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`.
+/// `hold`, or a time to replay up to, such as `2026-12-24T15:29:00Z`. Only `resume` ends the hold.
 pub const REPLAY_PREFIX: &str = "matriarch.dev/replay-";
 
 /// [`REPLAY_PREFIX`] with the name of `pool`.

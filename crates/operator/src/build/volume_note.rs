@@ -1,6 +1,6 @@
 //! Builds the note that the members' volume claims carry for a later cluster of the same name.
 
-use api::SuperuserLogin;
+use api::{SuperuserLogin, settings::Replay};
 
 use crate::{
     dereference::{ObservedCluster, volume_note::VolumeNote},
@@ -8,6 +8,7 @@ use crate::{
 };
 
 pub fn build(cluster: &ValidatedCluster, observed: &ObservedCluster) -> VolumeNote {
+    let held = observed.facts.pools.iter().filter(|pool| pool.replay != Replay::Delayed);
     VolumeNote {
         version: observed.is_version_known().then_some(cluster.choices.version),
         // A later spec without the field gets network logins only if they are both in effect and the default.
@@ -18,5 +19,6 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedCluster) -> VolumeNo
         assigned_user: cluster.choices.assigned_user,
         origin: observed.data_origin(),
         upgrade: cluster.choices.upgrade.clone(),
+        held_pools: held.map(|pool| pool.id.name().to_owned()).collect(),
     }
 }

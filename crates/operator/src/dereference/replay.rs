@@ -1,6 +1,7 @@
 //! Reads the annotations `matriarch.dev/replay-<pool>`, which hold the shadows of a pool.
 //!
-//! Replay cannot be undone. So a value that may be a mistake holds the shadows where they are.
+//! Replay cannot be undone. So a value that may be a mistake holds the shadows where they are, and only the value
+//! `resume` ends a hold: an annotation also vanishes when a GitOps tool prunes it or creates the cluster again.
 
 use api::{PoolRole, PostgresCluster, names::labels, settings::Replay};
 use jiff::Timestamp;
@@ -9,11 +10,12 @@ use kube::ResourceExt as _;
 use super::objects::ObservedObjects;
 
 const HOLD: &str = "hold";
+const RESUME: &str = "resume";
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayRefusal {
     #[error(
-        "the annotation {annotation} cannot be read, so the shadows are held where they are; write hold, or a time with its zone such as 2026-12-24T15:29:00Z, or remove the annotation"
+        "the annotation {annotation} cannot be read, so the shadows are held where they are; write hold, or a time with its zone such as 2026-12-24T15:29:00Z, or resume"
     )]
     Unreadable { annotation: String },
     /// The shadows would replay everything, including the mistake that the user wants to get ahead of.
@@ -44,12 +46,12 @@ fn requested(
 ) -> Result<Replay, ReplayRefusal> {
     // A time in the wrong zone is no better once it has come. The settings remember that it was refused.
     let was_refused = |time: Timestamp| {
-        let before = objects.member_settings().and_then(|settings| Some(settings.pools.get(pool)?.replay));
-        before == Some(Replay::Refused { unix_micros: time.as_microsecond() })
+        in_effect(cluster, objects, pool) == Replay::Refused { unix_micros: time.as_microsecond() }
     };
     let annotation = labels::replay_annotation(pool);
     match cluster.annotations().get(&annotation).map(|text| text.trim()) {
-        None => Ok(Replay::Delayed),
+        None => Ok(in_effect(cluster, objects, pool)),
+        Some(RESUME) => Ok(Replay::Delayed),
         Some(HOLD) => Ok(Replay::Hold),
         Some(text) => match text.parse::<Timestamp>() {
             Ok(time) if time > now || was_refused(time) => Err(ReplayRefusal::Future { annotation, time }),
@@ -57,6 +59,16 @@ fn requested(
             Err(_) => Err(ReplayRefusal::Unreadable { annotation }),
         },
     }
+}
+
+/// What the shadows were told last. A cluster that was created again on its volumes has only their note.
+fn in_effect(cluster: &PostgresCluster, objects: &ObservedObjects, pool: &str) -> Replay {
+    let settings =
+        objects.member_settings().filter(|it| cluster.metadata.uid.as_ref() == Some(&it.cluster.uid));
+    settings.and_then(|settings| Some(settings.pools.get(pool)?.replay)).unwrap_or_else(|| {
+        let is_noted = objects.volume_notes().iter().any(|note| note.held_pools.contains(pool));
+        if is_noted { Replay::Hold } else { Replay::Delayed }
+    })
 }
 
 pub fn find_refusals(
@@ -79,5 +91,7 @@ pub fn find_refusals(
         };
         Some(ReplayRefusal::NoShadows { annotation: annotation.clone(), remedy })
     };
-    cluster.annotations().keys().filter_map(check).collect()
+    // `resume` holds nothing anyway, and may stay when its pool is removed.
+    let holds = cluster.annotations().iter().filter(|(_, value)| value.trim() != RESUME);
+    holds.map(|(key, _)| key).filter_map(check).collect()
 }

@@ -3,11 +3,13 @@
 //! A deleted cluster leaves its claims behind, but not the ConfigMap with the operator's choices. The Lease
 //! stays too, but members can write it, and so could forge a note there (K24).
 
+use std::collections::BTreeSet;
+
 use api::{Bootstrap, PostgresClusterSpec, SuperuserLogin, names::labels};
 use kube::ResourceExt as _;
 use serde::{Deserialize, Serialize};
 
-use super::{ObservedCluster, major_upgrade::UpgradeTarget};
+use super::{ObservedCluster, major_upgrade::UpgradeTarget, objects::ObservedObjects};
 
 /// Existing claims have this note as JSON, so a new field needs a serde default.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -27,6 +29,9 @@ pub struct VolumeNote {
     /// A major upgrade that may have overtaken `version`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeTarget>,
+    /// The pools whose shadows are held.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub held_pools: BTreeSet<String>,
 }
 
 /// The parts of the spec that are used only to make the data.
@@ -52,6 +57,17 @@ impl DataOrigin {
     }
 }
 
+impl ObservedObjects {
+    /// The notes of the claims that hold the cluster's data.
+    pub(super) fn volume_notes(&self) -> Vec<VolumeNote> {
+        let identity = self.data_identity();
+        let of_data =
+            self.claims.iter().filter(|claim| claim.labels().get(labels::CLUSTER_UID) == identity.as_ref());
+        let notes = of_data.filter_map(|claim| claim.annotations().get(labels::VOLUME_NOTE));
+        notes.filter_map(|text| serde_json::from_str(text).ok()).collect()
+    }
+}
+
 impl ObservedCluster {
     /// Whether the cluster has data, or may have some.
     pub fn has_data(&self) -> bool {
@@ -69,11 +85,7 @@ impl ObservedCluster {
 
     /// If the operator was interrupted while it changed the notes, one that keeps the superuser local wins.
     pub fn volume_note(&self) -> Option<VolumeNote> {
-        let identity = self.objects.data_identity();
-        let claims = self.objects.claims.iter();
-        let of_data = claims.filter(|claim| claim.labels().get(labels::CLUSTER_UID) == identity.as_ref());
-        let notes = of_data.filter_map(|claim| claim.annotations().get(labels::VOLUME_NOTE));
-        let notes = notes.filter_map(|text| serde_json::from_str::<VolumeNote>(text).ok());
+        let notes = self.objects.volume_notes().into_iter();
         notes.min_by_key(|note| note.superuser_login == SuperuserLogin::Network)
     }
 

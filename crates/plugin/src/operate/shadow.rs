@@ -15,9 +15,9 @@ use crate::outcome::Outcome;
 
 pub(crate) async fn set_replay(connection: &Connection, arguments: &cli::Shadow) -> Result<Outcome> {
     let (what, value, operation) = match &arguments.replay {
-        Replay::Hold(operation) => ("the hold", Some("hold".to_owned()), operation),
-        Replay::Until { time, operation } => ("the replay", Some(format!("{time:.6}")), operation),
-        Replay::Resume(operation) => ("the end of the hold", None, operation),
+        Replay::Hold(operation) => ("the hold", "hold".to_owned(), operation),
+        Replay::Until { time, operation } => ("the replay", format!("{time:.6}"), operation),
+        Replay::Resume(operation) => ("the end of the hold", "resume".to_owned(), operation),
     };
     let cluster = connection.cluster(&operation.cluster).await?;
     let pools = cluster.object.spec.pools.iter().filter(|pool| pool.role == PoolRole::Delayed);
@@ -39,7 +39,7 @@ pub(crate) async fn set_replay(connection: &Connection, arguments: &cli::Shadow)
     follow(what, operation.waiting, async || {
         let now = cluster.reread().await?;
         ensure!(
-            now.annotations().get(&annotation) == value.as_ref(),
+            now.annotations().get(&annotation) == Some(&value),
             "somebody has changed the annotation {annotation}"
         );
         let refusal =

@@ -88,7 +88,7 @@ pub(super) fn of_attempt(
     let held = observed.facts.pools.iter().filter(|pool| observed.has_held_shadow(pool)).map(|pool| {
         let name = pool.id.name();
         let message = format!(
-            "a shadow of the pool {name} is held, and the upgrade would discard its data; remove the annotation {}, or call pg_wal_replay_resume() if you paused it",
+            "a shadow of the pool {name} is held, and the upgrade would discard its data; set the annotation {} to resume, or call pg_wal_replay_resume() if you paused it",
             labels::replay_annotation(name)
         );
         UpgradeObstacle::new(Code::ShadowHeld, message)

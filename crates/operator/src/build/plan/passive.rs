@@ -55,7 +55,7 @@ pub(super) fn decide(facts: &ClusterFacts, targets: &Targets, reclone: Option<&R
     let is_due = |member: &MemberFacts| targets.is_outdated(member) || member.pending_restart == Some(true);
     let postponed = facts.passive.iter().find(|(_, it)| it.is_held && is_due(it)).map(|(pod, member)| {
         format!(
-            "{pod} gets a change only when its replay is no longer held; remove the annotation {}, or call pg_wal_replay_resume() if you paused it",
+            "{pod} gets a change only when its replay is no longer held; set the annotation {} to resume, or call pg_wal_replay_resume() if you paused it",
             labels::replay_annotation(member.pool.name())
         )
     });

@@ -270,7 +270,7 @@ fn a_shadow_that_was_held_meanwhile_keeps_the_old_version_until_it_is_released()
     it.objects.pods.retain(|pod| pod.name_any() != "pg--shadow-0");
     it.settle();
     assert_eq!((it.images("pg--shadow-0"), it.images("pg-0")), (vec![OLD], vec![NEW]));
-    it.cluster.annotations_mut().clear();
+    it.annotate("replay-shadow", "resume");
     it.settle();
     assert_eq!((it.images("pg--shadow-0"), it.stored_choices().upgrade), (vec![NEW], None));
 }

@@ -1,6 +1,6 @@
 //! The replay annotation, and what the operator leaves undone while a shadow is held.
 
-use api::settings::Replay;
+use api::{names::labels, settings::Replay};
 use kube::ResourceExt as _;
 use operator::dereference::leadership::Leadership;
 use operator::status::{StatusInputs, compute_status};
@@ -34,6 +34,10 @@ fn the_annotation_sets_the_target_and_a_doubtful_value_holds() {
         assert_eq!(it.step().settings.pools["shadow"].replay, replay, "{value}");
         it.assert_condition("SpecValid", valid, words);
     }
+    it.annotate("replay-shadow", "resume");
+    it.annotate("replay-gone", "resume");
+    it.step();
+    it.assert_condition("SpecValid", "True", "accepted");
     it.cluster.annotations_mut().clear();
     it.annotate("replay-rep", "hold");
     assert!(it.step().settings.pools.values().all(|pool| pool.replay == Replay::Delayed));
@@ -42,6 +46,30 @@ fn the_annotation_sets_the_target_and_a_doubtful_value_holds() {
         "False",
         "no pool with role: delayed; remove it, and write matriarch.dev/replay-shadow",
     );
+}
+
+#[test]
+fn a_hold_outlasts_its_annotation_and_its_cluster() {
+    let mut it = Model::with_pools(&one_of_each());
+    let replay = |it: &mut Model| it.step().settings.pools["shadow"].replay;
+    it.annotate("replay-shadow", "2026-01-01T00:00:00Z");
+    let until = replay(&mut it);
+    it.cluster.annotations_mut().clear();
+    assert!(matches!(until, Replay::Until { .. }));
+    assert_eq!(replay(&mut it), until);
+
+    // Only the claims outlive a cluster.
+    let (note, uid) =
+        (json!(it.decide().objects.unwrap().volume_note).to_string(), it.cluster.uid().unwrap());
+    it.objects.claims[0].annotations_mut().insert(labels::VOLUME_NOTE.to_owned(), note);
+    it.objects.claims[0].labels_mut().insert(labels::CLUSTER_UID.to_owned(), uid);
+    it.objects.settings = None;
+    assert_eq!(replay(&mut it), Replay::Hold);
+
+    it.annotate("replay-shadow", "resume");
+    assert_eq!(replay(&mut it), Replay::Delayed);
+    it.cluster.annotations_mut().clear();
+    assert_eq!(replay(&mut it), Replay::Delayed);
 }
 
 #[test]
@@ -57,8 +85,9 @@ fn a_held_shadow_gets_a_change_only_after_its_release() {
         "reclone",
         "CopyNeeded: pg--shadow-0 keeps its copy of the data for now: its replay is held",
     );
-    it.assert_request("restarted-at", "remove the annotation matriarch.dev/replay-shadow");
+    it.assert_request("restarted-at", "set the annotation matriarch.dev/replay-shadow to resume");
     it.cluster.annotations_mut().retain(|key, _| key.ends_with("restarted-at"));
+    it.annotate("replay-shadow", "resume");
     it.settle();
     assert_eq!((it.deleted.last().unwrap().as_str(), it.deleted_claims.len()), ("pg--shadow-0", 0));
 }
@@ -82,7 +111,7 @@ fn a_held_shadow_without_a_node_keeps_its_volume() {
     it.settle();
     assert!(it.deleted_claims.is_empty());
     it.assert_condition("Degraded", "True", "but its replay is held");
-    it.cluster.annotations_mut().clear();
+    it.annotate("replay-shadow", "resume");
     it.step();
     assert_eq!(it.deleted_claims, ["pgdata-pg--shadow-0"]);
 }

@@ -54,7 +54,7 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     let rows = "SET ROLE app; SELECT count(*) FROM orders";
     ensure!(sql(world, &cluster, rows).await? == "1000", "rows are missing");
     wait_for_answer(world, &cluster, REPORTING, rows, "1000").await?;
-    manual.run(home, "replay-shadow-\n").await?;
+    manual.run(home, "replay-shadow=resume").await?;
     sql(world, &cluster, "DROP TABLE orders").await?;
 
     manual.run(home, "/spec/pools").await?;

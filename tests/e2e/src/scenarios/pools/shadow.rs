@@ -62,7 +62,7 @@ pub(crate) async fn hold_shadow(world: &E2eWorld) -> Result<()> {
     annotate(world, &cluster, "yesterday").await?;
     tokio::time::sleep(Duration::from_secs(70)).await;
     ensure_answer(world, &cluster, SHADOW, ROWS, "1,2,3").await?;
-    annotate(world, &cluster, Value::Null).await?;
+    annotate(world, &cluster, "resume").await?;
     wait_for_answer(world, &cluster, SHADOW, IS_MISSING, "t").await?;
 
     // A new clone begins at the present, and does not claim the delay of its spec.
