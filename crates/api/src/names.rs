@@ -51,6 +51,9 @@ pub const BACKUPS_KEY: &str = "backups.json";
 /// The key in the ConfigMap `<cluster>-settings` that asks the leader for a [`crate::WalSwitch`]. Its value is
 /// the time that the switch must cover.
 pub const WAL_SWITCH_KEY: &str = "wal-switch";
+/// The key in the ConfigMap `<cluster>-settings` with the time before which no backup expires, because a restore
+/// may need it.
+pub const KEEP_BACKUPS_KEY: &str = "keep-backups-until";
 /// The finalizer on a PostgresCluster. It lets the operator delete the cluster's objects in order (K15).
 pub const FINALIZER: &str = "matriarch.dev/ordered-deletion";
 

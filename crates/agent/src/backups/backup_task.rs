@@ -279,11 +279,18 @@ async fn report_progress(destination: &Destination, repository: &PgBackRest, due
     }
 }
 
-fn current_retention(context: &BackupContext, destination: &Destination) -> anyhow::Result<RetentionPolicy> {
+/// Returns `None` while a restore may need any of the backups.
+fn current_retention(
+    context: &BackupContext,
+    destination: &Destination,
+) -> anyhow::Result<Option<RetentionPolicy>> {
+    if context.cluster_config.get().keep_backups_until.is_some_and(|until| Timestamp::now() < until) {
+        return Ok(None);
+    }
     let settings = context.cluster_config.settings()?;
     let backup = settings.backup.as_ref().context("spec.backup is gone")?;
     let wanted = backup.find_written(Some(destination.name())).context("the repository is gone")?.retention();
-    Ok(RetentionPolicy { full: wanted.full.unwrap_or_default(), days: wanted.days.unwrap_or_default() })
+    Ok(Some(RetentionPolicy { full: wanted.full.unwrap_or_default(), days: wanted.days.unwrap_or_default() }))
 }
 
 /// Returns whether any backup had expired. Asks for the retention before each removal, so that a user who
@@ -292,14 +299,14 @@ async fn expire(
     repository: &PgBackRest,
     info: &Info,
     wal: &OwnWal,
-    retention: impl Fn() -> anyhow::Result<RetentionPolicy>,
+    retention: impl Fn() -> anyhow::Result<Option<RetentionPolicy>>,
 ) -> anyhow::Result<bool> {
-    let policy = retention()?;
+    let Some(policy) = retention()? else { return Ok(false) };
     let now = Timestamp::now().as_second();
     let expired = policy.expired(info, now, |backup| gaps::is_abandoned(backup, &wal.history, wal.size));
     let all = info.full_backups().count();
     for (index, full) in expired.iter().enumerate() {
-        if retention()? != policy {
+        if retention()?.as_ref() != Some(&policy) {
             break;
         }
         repository.expire(full, all - index - 1).await.context("an old backup cannot be removed")?;

@@ -50,6 +50,8 @@ pub(crate) struct ClusterConfig {
     pub(crate) backup_requests: Vec<BackupRequest>,
     /// The time up to which a restore from this cluster needs the WAL.
     pub(crate) wal_switch_request: Option<jiff::Timestamp>,
+    /// The time before which no backup may expire, because a restore from this cluster may need it.
+    pub(crate) keep_backups_until: Option<jiff::Timestamp>,
     /// Why the newest settings cannot be used. `None` if they can.
     pub(crate) settings_refused: Option<String>,
     /// Whether the server's certificate and key are installed.
@@ -178,10 +180,12 @@ impl ClusterConfigWatch {
             let databases = text(names::DATABASES_KEY).cloned();
             let backup_requests = parse_backup_requests(text(names::BACKUPS_KEY));
             let wal_switch_request = text(names::WAL_SWITCH_KEY).and_then(|time| time.parse().ok());
+            let keep_backups_until = text(names::KEEP_BACKUPS_KEY).and_then(|time| time.parse().ok());
             self.known.send_if_modified(|known| {
                 set_if_changed(&mut known.databases, databases)
                     | set_if_changed(&mut known.backup_requests, backup_requests)
                     | set_if_changed(&mut known.wal_switch_request, wal_switch_request)
+                    | set_if_changed(&mut known.keep_backups_until, keep_backups_until)
             });
         }
     }

@@ -10,6 +10,11 @@ use kube::ResourceExt as _;
 
 use crate::dereference::ObservedCluster;
 
+/// How long backups are kept after a request. The restore renews it, so a deleted restore needs no cleanup.
+const KEEP_BACKUPS: SignedDuration = SignedDuration::from_mins(30);
+/// A forgotten restore that never ends must not fill the original's repository.
+const MAX_KEEP_BACKUPS: SignedDuration = SignedDuration::from_hours(7 * 24);
+
 /// Returns `None` unless the cluster is being restored from a cluster that still exists.
 pub fn describe(observed: &ObservedCluster) -> Option<Original> {
     if let Some(site) = source_of(observed).filter(|it| it.is_standby_site()) {
@@ -57,6 +62,22 @@ pub fn find(observed: &ObservedCluster) -> Option<(&PostgresCluster, Timestamp)>
     find_in_any_state(observed).filter(|(original, _)| original.spec.instances > 0)
 }
 
+/// Returns the time before which `original` must remove no backup, if `copy` may need another than the newest.
+pub fn keep_backups_until(
+    copy: &PostgresCluster,
+    original: &PostgresCluster,
+    now: Timestamp,
+) -> Option<Timestamp> {
+    let restore = copy.spec.bootstrap.restore.as_ref()?;
+    let goes_back =
+        restore.backup.is_some() || restore.target.as_ref().is_some_and(|it| *it != RestoreTarget::default());
+    // Frequent drills would suspend the retention for good.
+    let is_drill =
+        copy.owner_references().iter().any(|owner| original.metadata.uid.as_ref() == Some(&owner.uid));
+    let is_recent = now.duration_since(copy.creation_timestamp()?.0) < MAX_KEEP_BACKUPS;
+    now.checked_add(KEEP_BACKUPS).ok().filter(|_| goes_back && !is_drill && is_recent)
+}
+
 /// A restore of the repository's earlier state cannot get what the original has archived since, so it does not ask.
 fn source_of(observed: &ObservedCluster) -> Option<&PostgresCluster> {
     let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
@@ -86,4 +107,35 @@ fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Ti
 fn last_edit(cluster: &PostgresCluster) -> Option<Timestamp> {
     let edits = cluster.managed_fields().iter().filter(|entry| entry.subresource.is_none());
     edits.filter_map(|entry| entry.time.clone()).chain(cluster.creation_timestamp()).map(|time| time.0).max()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn cluster(metadata: &Value, restore: &Value) -> PostgresCluster {
+        let spec = json!({"storage": {"size": "1Gi"}, "bootstrap": {"restore": restore}});
+        let mut cluster = PostgresCluster::new("pg", serde_json::from_value(spec).unwrap());
+        cluster.metadata = serde_json::from_value(metadata.clone()).unwrap();
+        cluster
+    }
+
+    #[test]
+    fn a_recent_restore_to_an_earlier_moment_suspends_the_retention() {
+        let original = cluster(&json!({"uid": "original"}), &Value::Null);
+        let until = |metadata: &Value, restore: &Value| {
+            let now = "2026-01-10T00:00:00Z".parse().unwrap();
+            keep_backups_until(&cluster(metadata, restore), &original, now).map(|time| time.to_string())
+        };
+        let mut recent = json!({"creationTimestamp": "2026-01-09T00:00:00Z"});
+        let earlier = json!({"cluster": "pg", "target": {"time": "2025-12-24T00:00:00Z"}});
+        assert_eq!(until(&recent, &earlier).as_deref(), Some("2026-01-10T00:30:00Z"));
+        assert_eq!(until(&recent, &json!({"cluster": "pg"})), None);
+        assert_eq!(until(&json!({"creationTimestamp": "2026-01-01T00:00:00Z"}), &earlier), None);
+        recent["ownerReferences"] =
+            json!([{"apiVersion": "v", "kind": "k", "name": "pg", "uid": "original"}]);
+        assert_eq!(until(&recent, &earlier), None, "a drill");
+    }
 }
