@@ -82,7 +82,7 @@ async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, 
             }
         }
         _ = read.read_line(&mut rest) => {}
-        () = wait_until_in_the_way(&context.server) => {
+        () = wait_until_in_the_way(&context) => {
             give_way(command);
             tokio::spawn(archiver::wake_postmaster(context.server.layout.clone()));
         }
@@ -91,8 +91,16 @@ async fn answer(context: Arc<BackupContext>, waiting: Arc<Mutex<WaitingCount>>, 
 
 /// Returns when PostgreSQL waits for its archiver, or may do so unseen because it accepts no session. Otherwise
 /// a promotion could wait for the command, while the command waits for a leader.
-async fn wait_until_in_the_way(server: &LocalServer) {
-    let is_awaited = async || archiver::is_barrier_awaited(&*server.session().await.ok()?).await.ok();
+async fn wait_until_in_the_way(context: &Arc<BackupContext>) {
+    // Each check runs to its end in a task. Cancelling its statement would close the agent's shared session, and a
+    // full server gives no other.
+    let is_awaited = || {
+        let context = Arc::clone(context);
+        let check =
+            async move { archiver::is_barrier_awaited(&*context.server.session().await.ok()?).await.ok() };
+        let task = tokio::spawn(check);
+        async { task.await.ok().flatten() }
+    };
     loop {
         tokio::time::sleep(BARRIER_CHECK_INTERVAL).await;
         let mut answer = is_awaited().await;
