@@ -58,9 +58,9 @@ async fn survey(context: &Context) -> anyhow::Result<AccessSurvey> {
     let run = context.server.facts.get().run;
     let mut survey = AccessSurvey::read(&*context.server.session().await?).await?;
     // A single slow survey takes nobody's access away.
-    let has_object_rights = !survey.lacks_object_rights();
-    let had_object_rights = context.access.had_object_rights.swap(has_object_rights, Ordering::Relaxed);
-    anyhow::ensure!(has_object_rights || !had_object_rights, "the rights of the teams were not read in full");
+    let is_complete = !survey.lacks_object_rights();
+    let was_complete = context.access.had_object_rights.swap(is_complete, Ordering::Relaxed);
+    anyhow::ensure!(is_complete || !was_complete, "the rights of the teams were not read in full");
     if let Some(wanted) = Box::pin(list_for_shadow(context)).await {
         let settings = context.settings()?;
         if let Some(listed) = listed_roles(&wanted, &settings.cluster.identity) {
