@@ -341,7 +341,8 @@ async fn manifests_of_the_first_release_are_accepted() {
         let mut manifest: Value = serde_yaml::from_str(&std::fs::read_to_string(file).unwrap()).unwrap();
         let world = OperatorWorld::new(&format!("released-{number}")).await;
         let _operator = TestOperator::start(&world).await;
-        manifest["metadata"] = json!({"name": "pg"});
+        let name = manifest["metadata"]["name"].as_str().unwrap().to_owned();
+        manifest["metadata"] = json!({"name": name});
         manifest["status"] = json!({});
         // One manifest is paused and names a PriorityClass that does not exist here. Undo both settings.
         manifest["spec"]["paused"] = json!(false);
@@ -349,9 +350,9 @@ async fn manifests_of_the_first_release_are_accepted() {
             scheduling.remove("priorityClassName");
         }
         let clusters = world.dynamic(&world::CLUSTER);
-        clusters.patch("pg", &PatchParams::apply("user"), &Patch::Apply(manifest)).await.unwrap();
-        world.wait_for_condition("pg", "SpecValid", "True", &[]).await;
-        world.wait_for_object(&world::STATEFUL_SET, "pg").await;
+        clusters.patch(&name, &PatchParams::apply("user"), &Patch::Apply(manifest)).await.unwrap();
+        world.wait_for_condition(&name, "SpecValid", "True", &[]).await;
+        world.wait_for_object(&world::STATEFUL_SET, &name).await;
     }
 }
 

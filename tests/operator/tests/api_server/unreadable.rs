@@ -94,7 +94,9 @@ async fn an_unreadable_object_is_refused_alone_and_can_be_corrected_or_deleted()
     apply::<PostgresCluster>(&world, "deep", too_deep()).await;
     wait_for::<PostgresCluster>(&world, "deep", is_refused, refusal).await;
     let clusters = world.api::<Guarded<PostgresCluster>>();
-    clusters.delete("deep", &kube::api::DeleteParams::default()).await.unwrap();
+    // kube parses the answer to a deletion as a whole, and cannot read this one.
+    let deleted = clusters.delete("deep", &kube::api::DeleteParams::default()).await.map(drop);
+    assert!(matches!(deleted, Ok(()) | Err(kube::Error::SerdeError(_))), "{deleted:?}");
     wait::until("the end of the cluster", async || {
         clusters.get_opt("deep").await.unwrap().map_or(Ok(()), |there| Err(there.finalizers().to_vec()))
     })
