@@ -73,7 +73,10 @@ pub(super) async fn lost_full_backup_is_replaced(cluster: &BackedUpCluster) -> a
     cluster.change_settings(&json!({"backup": {"processes": 1}}));
     cluster.wait_for_problem("has just replaced a lost one").await?;
     cluster.request_backup("third", "full");
-    let last = cluster.wait_for_backups(1).await?.last_backup.context("there is no backup")?.name;
-    ensure!(last != new, "the request has made no backup");
-    Ok(())
+    cluster
+        .wait_for_report("the requested backup", |it| {
+            it.last_backup.as_ref().is_some_and(|last| last.name != new)
+        })
+        .await?;
+    cluster.wait_for_backups(1).await.map(drop)
 }
