@@ -109,6 +109,8 @@ each_major!(a_restore_closes_managed_roles_and_no_former_password_logs_in, async
 
     close_restored_roles(&session, "app").await.unwrap();
     assert_eq!(review(&session, "the copy", &[]).await, "app by_sql released");
+    // A login that had passed the password's check could end after the role has opened.
+    assert_eq!(one.login("copied", "postgres", Some("production")).await, Err("28P01".to_owned()));
     for (name, former) in [("copied", "production"), ("deleted", "production"), ("own_password", "by SQL")] {
         // The operator sends a new password only after the role has been applied once.
         let mut role = successor("shop", name);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::given_wide_rights;
 use crate::catalog::databases::registry::{Registry, RegistryEntry};
 use crate::catalog::databases::{Claim, DatabasesError, ExistingRole, ObjectKind, RoleSpec, in_transaction};
 use crate::catalog::scram::Verifier;
@@ -94,6 +95,20 @@ impl RegisteredRole {
     fn is_released(&self) -> bool {
         let standing = self.entry.standing.as_ref();
         standing.is_some_and(|it| *it == Standing::Released || (it.is_closed() && self.can_log_in))
+    }
+
+    /// PostgreSQL reads the password when a login begins, and `LOGIN` when it ends. So a login with a password that
+    /// goes only as the role opens could still succeed. A privileged role keeps it, because a new resource can take
+    /// such a role over only with the same password. Call [`Self::set_standing`] in the same transaction.
+    async fn remove_password_of_resource(&mut self, session: &Session) -> Result<(), DatabasesError> {
+        let Some(existing) = ExistingRole::read(session, &self.name).await? else { return Ok(()) };
+        let is_privileged = existing.privileged || existing.wide_rights != given_wide_rights(&self.entry);
+        if is_from_resource(&existing, &self.entry) && !is_privileged {
+            let remove = format!("ALTER ROLE {} PASSWORD NULL", quote_identifier(&self.name)?);
+            session.batch("remove the password of a restored role", &remove).await?;
+            self.entry.password = None;
+        }
+        Ok(())
     }
 
     /// Call this in a transaction.
@@ -185,7 +200,8 @@ pub(super) async fn reopen_restored_role(session: &Session, role: &RoleSpec) -> 
             return Ok(());
         }
         let name = quote_identifier(&role.name)?;
-        if has_former_password(&registry, uid, &role.name, &existing) {
+        let lacks_password = existing.password.is_none() && role.password.is_some();
+        if lacks_password || has_former_password(&registry, uid, &role.name, &existing) {
             let Some(password) = &role.password else { return Ok(()) };
             let set = format!("ALTER ROLE {name} PASSWORD {}", quote_literal(password.verifier.as_str())?);
             session.secret_batch("set the password of a role", &set).await?;
@@ -205,8 +221,11 @@ pub(super) async fn reopen_restored_role(session: &Session, role: &RoleSpec) -> 
 pub async fn close_restored_roles(session: &Session, application: &str) -> Result<(), DatabasesError> {
     in_transaction(session, async {
         let mut registry = Registry::read(session).await?;
-        for role in RegisteredRole::read_all(session, &registry).await? {
+        for mut role in RegisteredRole::read_all(session, &registry).await? {
             let stays = role.is_released() || role.name == application;
+            if !stays {
+                role.remove_password_of_resource(session).await?;
+            }
             let standing = if stays { Standing::Released } else { Standing::Restored };
             role.set_standing(session, &mut registry, standing).await?;
         }
@@ -228,11 +247,16 @@ pub(in crate::catalog::databases) fn closed_roles(registry: &Registry) -> Vec<u3
 pub(super) fn has_former_password(registry: &Registry, uid: &str, name: &str, role: &ExistingRole) -> bool {
     let holder = registry.holder_of(ObjectKind::Role, name, role.oid);
     let Some((holder, entry)) = holder.filter(|_| !role.login) else { return false };
-    let salt = role.password.as_deref().and_then(Verifier::parse).map(|stored| stored.salt_text());
-    let is_from_resource = salt.is_some() && salt == entry.password;
+    let is_from_resource = is_from_resource(role, entry);
     match entry.standing {
         Some(Standing::Deleted) => is_from_resource,
         Some(Standing::Restored) => is_from_resource || holder != uid,
         Some(Standing::Applied(_) | Standing::Released) | None => false,
     }
+}
+
+/// Whether the role has the password that its resource gave it.
+fn is_from_resource(role: &ExistingRole, entry: &RegistryEntry) -> bool {
+    let salt = role.password.as_deref().and_then(Verifier::parse).map(|stored| stored.salt_text());
+    salt.is_some() && salt == entry.password
 }
