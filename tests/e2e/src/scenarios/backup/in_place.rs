@@ -153,6 +153,8 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
         ensure!(words.iter().all(|it| printed.contains(it)), "{words:?} are missing in {printed}");
         world.say(printed);
         cluster.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
+        // The next command refuses a cluster that is not Ready, and the operator writes that a moment later.
+        expect_condition(world, &cluster, types::READY, "True", "").await?;
         ensure!(claims.get("pgdata-pg-0").await?.uid() == volume, "the volume was replaced");
         let after = identities(world, &cluster).await?;
         ensure!(after == before, "{before} became {after}");
