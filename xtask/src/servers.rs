@@ -159,7 +159,7 @@ pub(crate) fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
 }
 
 /// Unpacks the only layer of an image into `root`.
-fn unpack_layer(archive: &Path, root: &Path) -> Result<()> {
+pub(crate) fn unpack_layer(archive: &Path, root: &Path) -> Result<()> {
     fs::create_dir_all(root).with_context(|| format!("creating {}", root.display()))?;
     let mut outer = Command::new("tar");
     outer.args(["--extract", "--to-stdout", "--wildcards", "*/layer.tar", "--file"]).arg(archive);

@@ -6,9 +6,10 @@ use anyhow::{Context, Result};
 
 use super::Architecture;
 use super::archive::{self, Config};
+use super::pgbackrest::{self, PgbackrestBundle};
 use super::product::UID;
 use crate::cache::{Cache, Key};
-use crate::{checkout, command, rig};
+use crate::{checkout, command, rig, servers};
 
 pub(crate) const REFERENCE: &str = "rig.test/matriarch:earlier";
 const PROGRAMS: [&str; 3] = ["agent", "operator", "proxy"];
@@ -21,8 +22,34 @@ pub(crate) const RELEASES: [&str; 6] =
 pub(crate) fn load(revision: &str, profile: &str) -> Result<PathBuf> {
     let cache = Cache::open()?;
     let tree = ensure(&cache, revision, profile)?;
-    rig::load_images(&cache, &[tree.join("image.tar")])?;
+    // pgBackRest follows the checkout, so it is no part of the revision's cached build.
+    let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the image")?;
+    let (root, image) = (scratch.path().join("root"), scratch.path().join("image.tar"));
+    servers::unpack_layer(&tree.join("image.tar"), &root)?;
+    let bundle = pgbackrest::ensure(&cache, Architecture::HOST)?;
+    write_image(&cache, &image, &root.join("usr/local/bin"), Some(&bundle))?;
+    rig::load_images(&cache, &[image])?;
     Ok(tree)
+}
+
+/// Packs those of [`PROGRAMS`] that the directory `binaries` has.
+fn write_image(
+    cache: &Cache,
+    image: &Path,
+    binaries: &Path,
+    bundle: Option<&PgbackrestBundle>,
+) -> Result<()> {
+    let config = Config { user: format!("{UID}:{UID}"), ..Config::default() };
+    archive::write_with_layer(cache, REFERENCE, Architecture::HOST, &config, image, |tar| {
+        for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
+            tar.directory(directory, 0o755)?;
+        }
+        let programs = PROGRAMS.map(|name| format!("matriarch-{name}"));
+        for program in programs.iter().filter(|program| binaries.join(program).exists()) {
+            tar.program(&format!("usr/local/bin/{program}"), &binaries.join(program))?;
+        }
+        bundle.map_or(Ok(()), |bundle| bundle.add_to(tar))
+    })
 }
 
 /// Builds a git revision, and returns the directory with its sources and its image.
@@ -60,22 +87,7 @@ pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<Pat
         Architecture::HOST.make_static(&mut build)?;
         command::run(&format!("build the revision {revision}"), build)?;
         let binaries = scratch.path().join(Architecture::HOST.rust_target()).join(output);
-        archive::write_with_layer(
-            cache,
-            REFERENCE,
-            Architecture::HOST,
-            &Config { user: format!("{UID}:{UID}"), ..Config::default() },
-            &tree.join("image.tar"),
-            |tar| {
-                for directory in ["usr/", "usr/local/", "usr/local/bin/"] {
-                    tar.directory(directory, 0o755)?;
-                }
-                for program in &programs {
-                    tar.program(&format!("usr/local/bin/{program}"), &binaries.join(program))?;
-                }
-                Ok(())
-            },
-        )
+        write_image(cache, &tree.join("image.tar"), &binaries, None)
     })
 }
 
