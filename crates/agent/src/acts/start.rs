@@ -102,7 +102,10 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
         facts.detached = facts.upstream.is_none();
     });
     write_configuration(context, Some(&control), &Names::Placeholder, access).await?;
-    launch_postmaster(context, &binaries).await
+    launch_postmaster(context, &binaries).await?;
+    // A new clone has no reserve yet, and the WAL that it catches up on can fill its volume at once.
+    context.server.keep_reserve().await;
+    Ok(())
 }
 
 /// Starts a primary behind a closed gate.
