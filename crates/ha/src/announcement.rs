@@ -3,6 +3,9 @@
 //! An announcement is both heartbeat and vote. It carries the sender's whole state, so lost, repeated and
 //! reordered messages do no harm. Among messages with the same `boot`, the receiver uses `sent_at` to drop
 //! outdated ones.
+//!
+//! Requests with answers would need rules for timeouts, retries and duplicates, and would save at most 200
+//! ms.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,8 @@
 //! Asks the members' agents for their state, through a forwarded port.
+//!
+//! The role `edit` may forward ports, and no NetworkPolicy applies to that. The API server's proxy to pods
+//! would need a route from the control plane to the members. Lag in the status would cost a write for each
+//! change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

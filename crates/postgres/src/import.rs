@@ -2,6 +2,10 @@
 //!
 //! An import never writes to the source. It cannot be resumed: after a failure the caller begins again with a
 //! new data directory. Tested by `tests/servers/import.rs`.
+//!
+//! Any error of `pg_dump` or `pg_restore` fails the attempt, because they give no error codes, and one failed
+//! `GRANT` rolls back the object's `REVOKE` too. What may be left out is chosen beforehand. The SQL of a dump
+//! is never edited, because a mistake would change a definition silently.
 
 mod data;
 mod error;

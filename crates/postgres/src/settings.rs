@@ -107,8 +107,7 @@ impl ServerSettings {
 
     /// Writes only `postgresql.auto.conf`, for a running server. Returns whether the file differed, either
     /// because a value is new or because a user ran `ALTER SYSTEM` (P15). The file needs no flush, because
-    /// [`ServerSettings::write`] renders it again before every start
-    /// (`docs/development/decisions/0015-what-is-rendered-is-not-flushed.md`).
+    /// [`ServerSettings::write`] renders it again before every start.
     pub async fn write_protocol(&self, layout: &Layout) -> Result<bool, ServerSettingsError> {
         let files = vec![("postgresql.auto.conf".into(), self.protocol.render()?)];
         write_files(layout, files, durable::replace_if_changed).await

@@ -2,6 +2,9 @@
 //!
 //! A client sends its next statement when its cancel connection closes. So each step waits for the next to
 //! close first; otherwise the request could hit that statement.
+//!
+//! A key does not name its proxy, because protocol 3.0 has no room for that. A forwarded request has a
+//! request code of its own, because its source address could be a client's too.
 
 use std::io;
 use std::net::SocketAddr;

@@ -3,6 +3,10 @@
 //! A function counts where something can call it: a statement that names it, a counted body, or an object that
 //! depends on it, such as a trigger, a default, a view or a policy. An unlogged table counts in the same way, and so
 //! does the expression of such an object if it calls a built-in function like `set_config` itself.
+//!
+//! The lexer cannot tell tables from columns, but a false match costs only a census, a pinned connection or a
+//! session. Counting every function for every write would let one unused function end pooling. An event
+//! trigger that reports definitions would need a superuser's object in each database.
 
 mod graph;
 mod scan;

@@ -2,6 +2,9 @@
 //!
 //! The server gets one request at a time. So a later request of a pipeline is still unsent when the server is
 //! lost, and the proxy's own statements fit between any two requests.
+//!
+//! Sending a whole pipeline at once would save a round trip for each Sync, but a failover would leave all of
+//! its commits unknown.
 
 mod answers;
 mod commit;

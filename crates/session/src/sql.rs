@@ -1,6 +1,9 @@
 //! Classifies the text of a Query or Parse message with a lexer. There is no parser: in doubt a text is opaque.
 //!
 //! The work is linear in the text, and an ordinary read or write allocates nothing.
+//!
+//! PostgreSQL's own parser is C that would read untrusted bytes, has one grammar for each version, and
+//! allocates for each statement. Taking a read for a write costs only its repetition after a failover.
 
 mod body;
 mod calls;

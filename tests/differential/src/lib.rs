@@ -12,7 +12,7 @@
 //! difference, the test shrinks the sequence to the operations that cause the difference.
 //!
 //! `cargo xtask differential --seed N` shows one sequence, and `--sequences 500` is a long run. A difference
-//! means that the model must be corrected (`docs/development/decisions/0009-where-the-model-differed.md`).
+//! means that the model must be corrected, because the simulator proves the protocol only against it.
 //! `docs/development/protocol-tests.md` lists the known differences that remain.
 
 mod client;

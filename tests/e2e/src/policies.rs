@@ -2,6 +2,9 @@
 //!
 //! Like a plugin, it watches policies, pods and namespaces, and filters on the node of the receiving pod. Each
 //! scenario has an nftables table of its own, so that scenarios can overlap.
+//!
+//! The translation is our own reading of the API, so it proves nothing about a particular plugin. kind's
+//! `kube-network-policies` would need a kernel with `CONFIG_NFT_QUEUE`.
 
 mod rules;
 

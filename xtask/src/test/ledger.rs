@@ -1,4 +1,7 @@
 //! Reads and writes `tests/ledger.tsv`, which holds the last result of each long test.
+//!
+//! The ledger is in the repository, so that a fresh clone knows which results are old. CI does not check
+//! their age, because that would fail a change that is not to blame.
 
 pub(super) mod changes;
 pub(super) mod code;

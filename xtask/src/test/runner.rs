@@ -1,4 +1,7 @@
 //! Runs the tests of a layer with libtest-mimic: first those that may overlap, then the others one by one.
+//!
+//! Each test is a process, so that the order of tests cannot change a result. cargo-nextest is not used,
+//! because it takes minutes to compile, and lints, charts and simulators would still need a runner around it.
 
 use std::fs::{self, File};
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -59,8 +59,7 @@ async fn read_record(context: &Context) -> anyhow::Result<Record> {
 
 /// Reads the record again and checks that it still names `leader` in `epoch`. Call this before a rewind or a
 /// clone destroys local data. Merely following a leader needs no fresh read, so that a member can rejoin
-/// while the API server is unavailable (see
-/// `docs/development/decisions/0022-a-standby-follows-without-a-fresh-read.md`).
+/// while the API server is unavailable (§4, "Following needs no fresh read").
 pub(super) async fn ensure_still_leads(
     context: &Context,
     leader: &MemberId,

@@ -6,6 +6,9 @@
 //!
 //! Both write what they find into [`shared`]. Before each decision, [`view`] passes that on to the protocol.
 //! After it, [`duties`] tells the tasks what to do.
+//!
+//! At a standby site, an agent writes the slices, labels and status as a leader would, because clients must
+//! leave the old site even while the operator is down.
 
 mod archive;
 mod duties;

@@ -3,6 +3,9 @@
 //! A copy of the volumes and the Lease has the same directory as its original, and so does a cluster that was
 //! rolled back to a snapshot. Restores would follow whichever has the newer timeline, and each would expire the
 //! other's WAL. What lies beyond a fork of the leader's history is not foreign: a failover leaves that behind.
+//!
+//! The leader stops at a foreign file, because a copy cannot tell itself from its original. It does not move
+//! to a new directory unasked: restores that name the old one would silently lack all later writes.
 
 use std::collections::BTreeSet;
 

@@ -1,6 +1,9 @@
 //! Tells the SIGTERM with which a major upgrade changes the container's image from the one that ends a pod.
 //!
 //! Clients wait for the new container, so the old one ends as soon as PostgreSQL has stopped.
+//!
+//! A container cannot see the name of its image, and the settings change at another time than the image. So
+//! the agent recognizes the new image by its programs, and the old image must not contain the new version.
 
 use std::time::Duration;
 

@@ -1,5 +1,7 @@
 //! Tells a restarted agent that this member's log is proven (§12), so that a failover does not wait for the
 //! dead leader. The note is in memory, and holds while the same postmaster knows the receive position.
+//!
+//! A note on the volume would go back with the volume, which can happen between two lives.
 #![allow(clippy::disallowed_methods, reason = "the files are in memory")]
 
 use std::path::PathBuf;

@@ -2,6 +2,9 @@
 //!
 //! Keepalives notice only an idle connection, and no frozen proxy. `tcp_user_timeout` would notice more, but also
 //! ends the connection of a client that reads slowly.
+//!
+//! The sessions are found by the process ids that the proxy has reported, because a sidecar shares its
+//! address with direct connections.
 
 use std::net::IpAddr;
 use std::time::Duration;

@@ -5,12 +5,16 @@
 //! reads the postmaster's process state and opens test connections. If the postmaster is unresponsive for too
 //! long, the watchdog kills all processes of PostgreSQL, as fencing does (§5). The kill is handled like any
 //! crash: a leader is replaced by an election, and a standby is restarted. The watchdog also works while the
-//! cluster is paused (`docs/development/decisions/0005-what-a-pause-pauses.md`).
+//! cluster is paused.
 //!
 //! The watchdog must not kill a postmaster that is only slow, or whose whole machine was frozen. So:
 //! - The timers restart whenever the watchdog itself runs late.
 //! - Several test connections in a row must go unanswered.
 //! - A refused connection counts as an answer, because it means that PostgreSQL is starting or shutting down.
+//!
+//! A test connection does not log in, because a login can fail for unrelated reasons, such as too many
+//! connections. Moving the route instead of killing would not be enough, because open sessions could still
+//! commit.
 //!
 //! The tests with real servers are `crates/postgres/tests/servers/lifecycle.rs` and the end-to-end scenario
 //! `postmaster-frozen`.

@@ -1,7 +1,10 @@
-//! Ends a walreceiver that is stuck, so that PostgreSQL starts another one (decision 82).
+//! Ends a walreceiver that is stuck, so that PostgreSQL starts another one.
 //!
 //! The walreceiver enforces `wal_receiver_timeout` itself, so a stuck one is shown as streaming forever.
 //! Tested by `tests/agent/src/faults/stuck_receiver.rs`.
+//!
+//! SIGKILL is not used. PostgreSQL would end all sessions of the standby, and could not restart while the
+//! process hangs in the kernel.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,6 +2,8 @@
 //!
 //! Only the collector keeps clients from forging records. On standard error, the names in `log_line_prefix` are
 //! not escaped, and long messages of different processes can mix.
+//!
+//! Ordinary log files could fill a volume.
 
 mod record;
 mod splitter;

@@ -1,4 +1,7 @@
 //! The stores that hold backup repositories: S3, Azure, GCS or a volume.
+//!
+//! Credentials have no fallback, because a forgotten Secret would then make members use the rights of their
+//! node. `stsEndpoint` has no default, because a token that is meant for another store would go to AWS.
 
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};

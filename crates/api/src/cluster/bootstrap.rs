@@ -205,8 +205,9 @@ fn default_checksums() -> bool {
     true
 }
 
-/// Smaller than PostgreSQL's 16 MiB to shorten failovers; see
-/// `docs/development/decisions/0023-small-segments.md`.
+/// Smaller than PostgreSQL's 16 MiB to shorten failovers. The new primary copies the current segment into its
+/// timeline, and a standby fetches it from its beginning on both timelines. `pg_switch_wal()` before a
+/// switchover would not help, because the standbys must receive the padding too.
 fn default_wal_segment() -> Size {
     Size::from_mebibytes(4)
 }

@@ -1,4 +1,7 @@
 //! `spec.services`: the Services that clients connect to.
+//!
+//! A Service takes named fields and no free template, because a selector would break K1, and `externalIPs`
+//! can capture other traffic.
 
 use std::collections::BTreeMap;
 

@@ -3,6 +3,10 @@
 //! Decoding waits for the physical slots of all *listed* members, which are those of the standby names. But a
 //! clone advances its member's slot before there is a usable copy, and a new slot begins at the last
 //! checkpoint. A consumer could then get a commit that no standby has.
+//!
+//! Every primary begins halted, because an advanced slot survives a restart and the agent's memory does not.
+//! The leader announces which requests for a clone it allows, and no mere flag, because a member could act on
+//! a late announcement of a halt that is over.
 
 use crate::action::ServerAction;
 use crate::announcement::{Announcement, Echo};

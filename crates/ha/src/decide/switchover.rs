@@ -14,6 +14,9 @@
 //!
 //! If a user names the successor, no other standby takes over. Should that successor fail after the leader has
 //! stopped, the leader starts again. Only if the leader fails too is there an ordinary election.
+//!
+//! Safety does not depend on the successor's name, because seals and positions still decide who wins (I4,
+//! I5).
 
 use std::cmp::Reverse;
 use std::time::Duration;

@@ -1,4 +1,7 @@
 //! Judges a volume by its *probes*: small writes that the driver flushes at regular intervals (§12).
+//!
+//! `volumeTimeout` is at least 10 s, because standbys that share a stall need up to 7 s to stop counting as
+//! steady. A shorter timeout would fail over before that.
 
 use std::time::Duration;
 

@@ -1,5 +1,8 @@
 //! Brings changes of `spec.commonMetadata` to the objects that the operator does not apply, and keeps them out
 //! of the pod templates whose change would replace pods.
+//!
+//! Changes are patched, because server-side apply cannot remove a key that the object's creator owns. An
+//! annotation lists the keys that were set, and so shows which to remove.
 
 use std::collections::BTreeMap;
 

@@ -1,7 +1,11 @@
 //! The duties of step 4, what each of them needs, and their results.
 //!
 //! [`Duties::run`] keeps a duty's error instead of returning it. So a failure holds back exactly the duties that
-//! [`Duty::needs`] connects to it (decision 114).
+//! [`Duty::needs`] connects to it.
+//!
+//! In one sequence with early returns, a typo in the spec or a forgotten pause would let every certificate
+//! expire. Applying the last accepted spec instead would undo what a user does by hand during a pause, and a
+//! separate controller for certificates would race with rotations.
 
 use futures::future::BoxFuture;
 

@@ -4,6 +4,9 @@
 //! It changes an existing password only to the one that the user has chosen. Each write is conditional on the
 //! resourceVersion that was read, so a user's concurrent change is never overwritten. Addresses and URIs in the
 //! Secret are kept up to date. These Secrets outlive a cluster with `deletionPolicy: Retain` (K15).
+//!
+//! The read keys exist even for a single member, so that one manifest of an application serves a test cluster
+//! and a production cluster.
 
 use std::{collections::BTreeMap, sync::LazyLock};
 

@@ -1,7 +1,9 @@
-//! Finds the pods whose token belongs to a deleted ServiceAccount (decision 115).
+//! Finds the pods whose token belongs to a deleted ServiceAccount.
 //!
 //! The API server refuses such a token, even if an account of the same name exists again. Its member can neither
 //! win an election nor write to the status, so the operator tells from the objects' times.
+//!
+//! The agents' metrics show a refused token too, but they are not authenticated and must not cause deletions.
 
 use std::collections::BTreeSet;
 

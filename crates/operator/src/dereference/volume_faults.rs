@@ -1,6 +1,8 @@
 //! Which members have a faulty volume, and whose pod is deleted so that its volume is mounted again.
 //!
 //! A leader reports a fault only while it hears the member, so the operator keeps its own list in the status.
+//!
+//! The operator's ConfigMap cannot hold the list, because it is not updated while the cluster is paused.
 
 use std::time::Duration;
 

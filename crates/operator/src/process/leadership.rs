@@ -1,4 +1,7 @@
 //! The leader election among the replicas of the operator.
+//!
+//! The Lease lasts 30 s by default. With 15 s, no replica could lead while the API server takes 3 s to
+//! answer. With a minute, the status would be stale for that long when the leader's node is lost.
 
 use std::{
     convert::Infallible,

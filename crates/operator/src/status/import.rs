@@ -1,4 +1,7 @@
-//! What the conditions say about `bootstrap.import` (decision 101).
+//! What the conditions say about `bootstrap.import`.
+//!
+//! A skipped import alone does not make `Ready` false. A manifest that stays in Git would otherwise fail the
+//! very release that recovers the cluster from its volumes or backups.
 
 use api::{
     ImportPhase, ImportSummary,

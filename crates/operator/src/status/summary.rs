@@ -1,4 +1,7 @@
-//! The conditions `Stalled` and `Reconciling`. Helm and Flux read only these and `Ready` (decision 75).
+//! The conditions `Stalled` and `Reconciling`. Helm and Flux read only these and `Ready`.
+//!
+//! Both take an object without a status for done, so every kind has the default `observedGeneration: -1`.
+//! `Ready` stays true during a roll-out, because alerts and scripts take it to mean that writes succeed.
 
 use api::{
     RefusalCode,

@@ -2,6 +2,8 @@
 //!
 //! A leader may commit at any moment while pods have the container `next`. So a target stays until that
 //! container is gone, whatever the spec says meanwhile.
+//!
+//! A CEL rule cannot check that accepted risks belong to the present upgrade, because it sees no annotations.
 
 use api::{Capability, PostgresCluster, PostgresClusterSpec, names};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
@@ -106,7 +108,7 @@ pub(super) fn check_container_name(
     Ok(())
 }
 
-/// A GitOps tool sets `version` back, but leaves the fields that only the plugin has written (decision 109).
+/// A GitOps tool sets `version` back, but leaves the fields that only the plugin has written.
 pub(super) fn check_accepted_risks(
     cluster: &PostgresCluster,
     earlier: &EarlierChoices,

@@ -31,7 +31,7 @@ impl PostgresRelease {
 }
 
 /// Whether both name the official image of one minor version, as `postgres:17.12` and
-/// `docker.io/library/postgres:17.12-trixie` do. A mirror or a digest is another image (decision 80).
+/// `docker.io/library/postgres:17.12-trixie` do. A mirror or a digest is another image.
 pub(super) fn is_same_official_release(one: &str, other: &str) -> bool {
     let release = |image: &str| {
         let tag = image.trim_start_matches("docker.io/library/").strip_prefix("postgres:")?;

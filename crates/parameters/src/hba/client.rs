@@ -3,6 +3,9 @@
 //! PostgreSQL sees only the proxy's address, so the agent judges the client's. It reads the file's text, because
 //! `pg_hba_file_rules` drops the quotes that tell a role `"all"` from the keyword. In doubt, it admits nobody.
 //! `crates/postgres/tests/servers/proxied_login.rs` compares the result with direct logins.
+//!
+//! Host names are not resolved and patterns are not evaluated. A second implementation would differ from the
+//! server's somewhere, and each difference can let somebody in.
 
 use std::net::IpAddr;
 

@@ -1,4 +1,7 @@
 //! `diverged-wal`: shows what a member's diverged WAL holds, and discards exactly what it has shown.
+//!
+//! This runs the agent's program in the pod. An annotation, as for other requests, could take effect long
+//! after somebody has looked.
 
 use std::time::Duration;
 

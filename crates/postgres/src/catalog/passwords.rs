@@ -7,6 +7,9 @@
 //! It is stored as the password of a *marker role*, an extra role that cannot log in. Only superusers can
 //! read it there. One transaction updates both the real role and its marker role. Statements must never
 //! contain a cleartext password. Tested by `tests/servers/passwords.rs`.
+//!
+//! Every user could read a hash in a role's comment or setting, and `pg_dump` would include a table or fail
+//! on it. A file or an annotation could be older or newer than the password after a crash.
 
 use std::fmt;
 

@@ -5,6 +5,9 @@
 //!
 //! `pg_basebackup` reports flush positions like a standby. It must not use the member's `application_name`,
 //! or it would count as a synchronous standby (P14). Tested on real servers by `tests/servers/lifecycle.rs`.
+//!
+//! The clone streams through the member's own slot. With a temporary slot, the member's would not advance, so
+//! a long clone would exceed `max_slot_wal_keep_size` and start again forever.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;

@@ -2,6 +2,9 @@
 //!
 //! Readers never see half a file, and a function returns only when the new state is durable. There are two
 //! exceptions: `remove_tree` is not atomic, and `replace_if_changed` does not flush.
+//!
+//! A reload needs no flush, because it reads the page cache. A flush on a busy disk would delay a failover,
+//! and after a crash of the machine the promise alone prevents acknowledgements for an old epoch (I3).
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -79,7 +82,7 @@ pub fn write_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, 
 
 /// Like [`write_if_changed`], but without flushing. Readers still see only complete files, but after a crash
 /// of the machine the file may be old, new or empty. Use this only for files that the agent writes again
-/// before every start of PostgreSQL (`docs/development/decisions/0015-what-is-rendered-is-not-flushed.md`).
+/// before every start of PostgreSQL.
 pub(crate) fn replace_if_changed(path: &Path, content: &[u8], mode: u32) -> Result<bool, DurableError> {
     if fs::read(path).is_ok_and(|old| old == content) {
         return Ok(false);

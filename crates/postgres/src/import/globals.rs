@@ -1,8 +1,11 @@
 //! Creates the source's roles and databases before the copy, and takes the roles' special rights away after it.
 //!
-//! Nothing here is idempotent, because each attempt begins with a new data directory. The reasons are in
-//! `docs/development/decisions/0099-the-sources-postgres-becomes-an-ordinary-role.md`. Tested by
-//! `tests/servers/import/roles.rs`.
+//! Nothing here is idempotent, because each attempt begins with a new data directory.
+//!
+//! Former superusers stay so until the end, because materialized views are filled with their owners' rights.
+//! Skipped roles exist until then too, because policies and owners can name them.
+//!
+//! Tested by `tests/servers/import/roles.rs`.
 
 mod database;
 mod extensions;

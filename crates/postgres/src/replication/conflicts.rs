@@ -2,6 +2,8 @@
 //!
 //! Lowering `max_standby_streaming_delay` would not help, because the startup process reads no new settings
 //! while it waits (P13). Tested by `tests/agent/src/pools/reporting.rs`.
+//!
+//! PostgreSQL does not show which session replay waits for, but it cannot be one without a transaction.
 
 use crate::server::session::{Session, SqlError};
 

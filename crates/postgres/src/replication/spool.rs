@@ -7,6 +7,10 @@
 //! The spool has no gaps, and always holds the segment with the last released byte. So `pg_receivewal` never
 //! has to guess where to go on. The methods of [`Spool`] block. Only those that run once list the directory,
 //! which may hold a week of WAL. Tested by `tests/servers/spool.rs`.
+//!
+//! `recovery_min_apply_delay` would replay the lock of `DROP TABLE` early, so that the table cannot be read,
+//! and a broken stream would stay away while replay waits. `recovery_target_time` stops behind that same
+//! lock, and a new target needs a restart.
 
 mod origin;
 pub mod receiver;

@@ -2,6 +2,9 @@
 //!
 //! Every query is a constant, reads only what all databases share, and runs as `pg_monitor`. So its cost does
 //! not depend on the number of tables, except for [`Statistics::sizes`].
+//!
+//! The session uses the agent's own login. A separate role would be missing on a shadow that has not replayed
+//! its creation, and could not log in when `max_connections` is used up.
 
 mod queries;
 pub mod user_query;

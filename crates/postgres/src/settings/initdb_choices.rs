@@ -5,8 +5,11 @@
 //! the data directory. Clones and rewinds copy that file, so all members have the same values.
 //!
 //! A data directory without `initdb.conf` stays on PostgreSQL's built-in defaults, because its data may
-//! depend on them. For example, it may hold results of `to_tsvector(text)` (decision 31).
+//! depend on them. For example, it may hold results of `to_tsvector(text)`.
 //! `tests/servers/stock.rs` compares a member's settings with those of a server from plain `initdb`.
+//!
+//! The values are not derived from `bootstrap.init.locale` at each start, because that would change existing
+//! clusters.
 
 use std::path::Path;
 

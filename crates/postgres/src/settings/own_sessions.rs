@@ -1,9 +1,12 @@
 //! Defines the settings of all sessions that the operator's programs open, so that none of them depends on what
-//! users have set for a server, a database or a role (decision 117).
+//! users have set for a server, a database or a role.
 //!
 //! Options at login override all of these. But only a superuser may pass every option, so other roles carry
 //! some settings themselves; [`crate::catalog::roles::own_rights`] stores them. Tested by
 //! `tests/servers/own_sessions.rs`, and by `backups::users-settings` in the layer `agent`.
+//!
+//! The agent sets no default for `reserved_connections`, because that would take connections from
+//! applications, and a small server would not start.
 
 use std::collections::BTreeMap;
 

@@ -2,6 +2,9 @@
 //!
 //! The archive is one line of JSON, followed by the contents of the files that the line lists. It can describe
 //! nothing but plain files, directories and hard links below the data directory.
+//!
+//! `tar` would still need the list of links, and can describe symbolic links and owners that a standby must
+//! not create.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};

@@ -1,4 +1,7 @@
-//! Finds the code of ordinary roles that a restore of the definitions could run as superuser (decision 108).
+//! Finds the code of ordinary roles that a restore of the definitions could run as superuser.
+//!
+//! Every known call during a restore comes from folding constants or checking a domain. This is an argument,
+//! not a proof. Listing the places that evaluate expressions does not work: each search found more.
 
 use std::collections::BTreeSet;
 

@@ -4,6 +4,9 @@
 //! sets `archive_command` to an empty string and then terminates the running command. The archiver process
 //! itself is never signaled. No WAL is lost, because a segment stays in `pg_wal` until it is archived.
 //! `archive_mode` is left alone, because changing it needs a restart. Tested by `tests/servers/planned_stop.rs`.
+//!
+//! A command that waits is also terminated while a process waits at a barrier. One that failed regularly
+//! instead would fill the log, raise `pg_stat_archiver.failed_count`, and still delay the barrier.
 
 use std::collections::BTreeSet;
 use std::path::Path;

@@ -1,4 +1,7 @@
 //! Decides from the leaders' events which commits of earlier runs the current run certainly has.
+//!
+//! That the old run was seen stopping proves nothing by itself, because a planned stop can end in a kill.
+//! Only the successor can show that the WAL ends in a shutdown checkpoint.
 
 use session::{Continuity, RunId};
 use wire::proxy::{Leader, Phase};

@@ -2,6 +2,9 @@
 //!
 //! Sessions are dealt out in turn to the members that the leader lists. One leaves its member between two
 //! transactions, unless that member has failed. If there is no other member, it stays.
+//!
+//! A long report is often the cause of the lag that removes its member, so running it again elsewhere would
+//! remove the next one. Choosing the member with the fewest sessions would send a burst of logins to it.
 
 use std::net::SocketAddr;
 use std::time::Duration;

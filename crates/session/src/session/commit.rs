@@ -2,6 +2,9 @@
 //!
 //! A commit point is a `COMMIT`, or the Sync that ends writes outside a block. It stays in the inbox until the
 //! ticket is there, so a transaction without a ticket cannot have committed.
+//!
+//! The commit is not sent in the same write as the ticket's query, because the ticket could then be lost
+//! while the commit survives.
 
 use super::{Block, Session, Step};
 use crate::internal::NAME;

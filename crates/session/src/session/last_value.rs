@@ -1,4 +1,7 @@
 //! Keeps the connection of an insert for a moment, if its client may ask for `lastval` next.
+//!
+//! Reading the value after each insert would fail without a sequence, and would not answer `currval`. Pinning
+//! each session that has asked would pin every session of a PHP application.
 
 use std::time::Duration;
 

@@ -2,6 +2,9 @@
 //!
 //! Where it can, the reset goes in front of the client's request, with the session's settings and a `COMMIT` of its
 //! own, but no Sync. It then costs no round trip, and if it fails, the server skips the request.
+//!
+//! The reset must commit, or the client's `ROLLBACK` would undo it. It is no simple Query, because after a
+//! failure of that the request would run with the previous client's role.
 
 use super::{Link, Session, Skip, Step};
 use crate::failure::Failure;

@@ -1,6 +1,9 @@
 //! Looks up the built-in functions and the keywords of the supported major versions.
 //!
 //! `cargo xtask vocabulary` writes both lists from real servers. They are sorted, with one name in a line.
+//!
+//! A function counts as built-in only if every version has it. Where a version lacks one, a user can define a
+//! volatile function of that name.
 
 use std::cmp::Ordering;
 

@@ -226,7 +226,7 @@ async fn a_deleted_stateful_set_comes_back_and_takes_its_pods_again() {
 }
 
 /// While a pod is missing, the operator must patch the StatefulSet. The patch makes the StatefulSet
-/// controller retry at once instead of waiting out its back-off (decision 25).
+/// controller retry at once instead of waiting out its back-off.
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn a_pod_is_recreated_soon_after_its_predecessor_stopped_slowly() {

@@ -1,4 +1,6 @@
-//! Finds out whether a new pod can use the extensions that its predecessor could (decision 110).
+//! Finds out whether a new pod can use the extensions that its predecessor could.
+//!
+//! The volume remembers what loaded before, because a single member has no leader to ask.
 
 use std::collections::BTreeSet;
 

@@ -3,6 +3,9 @@
 //! Such a clone puts no load on the leader, copies files in parallel, and works even if the leader's files
 //! are unreadable. The agent fetches the WAL that makes the backup consistent before PostgreSQL starts, because
 //! standbys have no `restore_command` (P17). The result is a lagging standby, which then catches up (`catch_up.rs`).
+//!
+//! A `restore_command` would need less space. But WAL could then arrive after a seal, and a slow store would
+//! delay a promotion.
 
 use std::time::Duration;
 

@@ -9,6 +9,9 @@
 //! all records of that segment, but never marks it as finished. So the task also pushes every unmarked segment
 //! between the end of the archive and the next marked one (B3). PostgreSQL does not recycle such a segment
 //! unasked: a checkpoint first marks it, and waits for `archive_command`.
+//!
+//! pgBackRest's `archive-async` is not used. Its process would outlive the leader's term, and it pushes out
+//! of order without a bound, so standbys could not tell from the last segment what they must keep.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;

@@ -1,4 +1,7 @@
-//! Measures for how long the leader's standbys have acknowledged nothing that a commit needs (decision 82).
+//! Measures for how long the leader's standbys have acknowledged nothing that a commit needs.
+//!
+//! Counting the sessions that wait would not work: a busy cluster always has some, and a stalled one may have
+//! none.
 
 use std::time::Duration;
 

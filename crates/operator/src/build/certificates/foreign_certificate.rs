@@ -3,6 +3,9 @@
 //! Standbys verify the server certificate just as clients do, so a bad certificate would stop replication.
 //! The operator therefore checks a new certificate first. If the check fails, the last good certificate stays
 //! in use. Shortly before it expires, the operator falls back to a certificate from the cluster's own CA.
+//!
+//! The operator does not create a cert-manager Certificate itself. Users need their own names and key
+//! settings in it, and the operator would need more rights.
 
 use api::{
     Capability, Tls, names,

@@ -1,6 +1,9 @@
-//! Keeps a pod whose deletion would do harm. Every step of a plan passes through here (decision 115).
+//! Keeps a pod whose deletion would do harm. Every step of a plan passes through here.
 //!
 //! The guard also stops what prepares a deletion, so that no member switches over or leaves the electorate in vain.
+//!
+//! A working pod stays while its successor could not start. A rollback would not help if the last good
+//! template needs the same missing object.
 
 use api::names;
 

@@ -4,7 +4,10 @@
 //! a quota is exhausted, a webhook is unreachable, or pods of a deleted StatefulSet are still stopping. The
 //! controller does not notice when the cause goes away, so a member could be missing for a quarter of an
 //! hour. Any change to the StatefulSet triggers a retry, so the operator changes an annotation that has no
-//! other purpose. See `docs/development/decisions/0025-asking-for-pods-again.md`.
+//! other purpose.
+//!
+//! The operator does not wait for all old pods to go before it creates a StatefulSet again, because a pod on
+//! a dead node would block all others.
 
 use jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 

@@ -3,6 +3,9 @@
 //! These steps run beside the one step for the members that can lead, so nothing there waits for a
 //! passive member. Each passive pool goes on by itself, one member at a time. A shadow that is held keeps its
 //! pod and its running server, because a user may be reading from it.
+//!
+//! The members that can lead are planned first, from facts that contain no passive member. With one list of
+//! all members, a forgotten check of the role would let a dead shadow block a roll-out.
 
 use std::time::Duration;
 

@@ -9,7 +9,8 @@
 //!
 //! No commit depends on a passive member, so only the first condition applies to it.
 //!
-//! Diverged WAL has no other copy, so a volume that holds some stays unless its Node is gone (decision 127).
+//! Diverged WAL has no other copy, so a volume that holds some stays unless its Node is gone. That holds in
+//! quorum mode too, where a forced promotion or a lowered `synchronous_commit` can leave commits there.
 //!
 //! A pod is left alone if a kubelet may still be running it, for example on an unreachable node.
 

@@ -1,4 +1,4 @@
-//! Decides which pod is replaced next because the API server refuses its token (decision 115).
+//! Decides which pod is replaced next because the API server refuses its token.
 //!
 //! A leader without a token can neither switch over nor change the electorate. So pods are deleted without that
 //! preparation, one at a time.

@@ -1,4 +1,8 @@
-//! Tells a member of a cluster with `postgres.tuning: auto` how much memory its own pod has (decision 131).
+//! Tells a member of a cluster with `postgres.tuning: auto` how much memory its own pod has.
+//!
+//! The amount is in the pod's environment, because the settings reach all members at once, while pods are
+//! replaced one at a time. Old pods would get buffers that exceed their limit. The cgroup would not show a
+//! request.
 
 use api::names;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, PodSpec, ResourceFieldSelector};

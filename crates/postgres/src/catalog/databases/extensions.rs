@@ -8,6 +8,9 @@
 //! - An update comes long after that choice, so it needs schemas that only superusers can write.
 //! - So does every script that an allowance lets a team ask for, and superusers must own its requirements.
 //!
+//! An untrusted extension in `public` would need no `search_path`, but its script would run as superuser
+//! among the owner's objects.
+//!
 //! Tested by `tests/servers/databases.rs` and `tests/servers/databases/extensions.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -2,6 +2,9 @@
 //!
 //! Each exchange of names is one transaction, and both roles are superusers then, so the agent can always log in.
 //! A session cannot rename its own role, so it changes to the other one first.
+//!
+//! A dump then restores unchanged. `initdb --username` would need a second login or single-user mode, and
+//! `REASSIGN OWNED` cannot take objects from the first superuser.
 
 use super::open_postgres;
 use crate::import::ImportFailure;

@@ -11,8 +11,8 @@ use super::{Obstacle, Obstacles};
 use crate::import::foreign::{ForeignError, ForeignSession};
 use crate::import::{ImportFailure, ImportPlan};
 
-/// Finds what a major upgrade looks for (decision 108), and also what the constraints of tables run for each
-/// row. Of PostgreSQL's own stable functions, those for XML read views, and those for JSON call casts.
+/// Finds what a major upgrade looks for, and also what the constraints of tables run for each row.
+/// Of PostgreSQL's own stable functions, those for XML read views, and those for JSON call casts.
 ///
 /// An extension's objects come from the image. A provider's `postgres` stands for the source's superuser.
 const UNTRUSTED: &str = "

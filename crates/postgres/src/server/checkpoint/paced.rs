@@ -9,6 +9,10 @@
 //!
 //! No setting is changed. If the caller gives up or crashes, what remains is an ordinary spread checkpoint,
 //! which a `CHECKPOINT` or a shutdown completes at full speed. Tested by `tests/servers/paced_checkpoint.rs`.
+//!
+//! A fixed rate or `checkpoint_completion_target` would need the disk's speed, which nobody knows.
+//! `checkpoint_flush_after` starts writes without waiting for them. With SIGSTOP, a crash of the agent would
+//! leave the checkpointer frozen with its locks.
 
 use std::convert::Infallible;
 use std::fs::{self, File};

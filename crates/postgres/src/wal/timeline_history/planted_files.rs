@@ -15,6 +15,8 @@
 //! Timeline 4 gets no such copy, so PostgreSQL must never switch to it. This is why the history files are
 //! written from the highest id down. PostgreSQL searches upward from 4 and stops at the first missing id, so
 //! it sees none of the files until all exist. `tests/differential` tests this on real servers.
+//!
+//! Pausing replay would not stop that search, and `recovery_target_timeline = 'current'` needs a restart.
 
 use std::io;
 use std::path::{Path, PathBuf};

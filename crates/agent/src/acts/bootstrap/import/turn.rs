@@ -2,6 +2,9 @@
 //!
 //! The turn only spares the source. The record decides whose data becomes the cluster's, so a member goes on
 //! copying while the API server is unavailable.
+//!
+//! Waiting only for lower ordinals, as a restore does, would let a pod that starts late copy beside a higher
+//! one. A member keeps the turn even if only its node cannot reach the source.
 
 use std::time::Duration;
 

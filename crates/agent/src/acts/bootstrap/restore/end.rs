@@ -2,6 +2,10 @@
 //!
 //! PostgreSQL takes the first file that it cannot get for the end of the WAL, and never finds a target time
 //! that lies after the last commit (B6). So an early end is refused only with evidence of missing WAL.
+//!
+//! Segments are pushed several at once, so a leader that dies can leave a hole near the end of its archive.
+//! Refusing such a hole would stop exactly the restores of busy clusters, and no WAL after it can be used
+//! anyway.
 
 use anyhow::{bail, ensure};
 use api::{RestoreEnd, Restored};

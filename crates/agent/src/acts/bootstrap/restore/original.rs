@@ -1,5 +1,8 @@
 //! Learns how far the original cluster has written, if it still exists. The operator asks its leader, or reads
 //! what that reported at its stop.
+//!
+//! An archive does not show whether more was written. The leader reports its position only on request,
+//! because a healthy cluster writes nothing to the API server (L2).
 
 use std::time::Duration;
 
