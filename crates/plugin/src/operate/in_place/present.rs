@@ -120,4 +120,19 @@ mod tests {
         let without_backup = stopped(|it| it["status"]["backup"]["repositories"] = json!([{"name": "a"}]));
         assert_eq!(found(without_backup, 3), None);
     }
+
+    #[test]
+    fn agents_that_report_no_stop_cannot_save_the_present() {
+        let running = |oldest_agent: u32| {
+            stopped(|it| {
+                it["spec"]["instances"] = json!(1);
+                it["status"]["pinned"]["oldestAgent"] = json!(oldest_agent);
+                it["status"]["conditions"] = json!([{"type": "Ready", "status": "True", "reason": "Writable",
+                    "message": "", "lastTransitionTime": NOON}]);
+            })
+        };
+        ensure_savable(&running(5)).unwrap();
+        let why = ensure_savable(&running(4)).unwrap_err().to_string();
+        assert!(why.contains("too old"), "{why}");
+    }
 }

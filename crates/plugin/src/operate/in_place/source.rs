@@ -173,3 +173,36 @@ pub(super) fn retarget(
     );
     Ok(restore)
 }
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::super::checks::tests::{NOON, stopped};
+    use super::*;
+
+    #[test]
+    fn a_target_before_the_window_is_refused_and_one_before_a_gap_needs_a_rehearsal() {
+        const EARLY: &str = "2026-12-24T11:59:59Z";
+        let whole = stopped(|_| {});
+        let gap = json!({"lastSegment": "7", "cause": "Dropped"});
+        let open_gap = stopped(|it| it["status"]["backup"]["repositories"][0]["gap"] = gap);
+        // A backup after a gap closes it, and the window then begins with that backup.
+        let earlier = json!([{"name": "F", "type": "full", "startedAt": EARLY, "duration": "1s",
+            "restorableFrom": EARLY, "size": 1, "storedSize": 1}]);
+        let closed_gap = stopped(|it| it["status"]["backup"]["repositories"][0]["backups"] = earlier);
+        for (case, cluster, directory, time, with_rehearsal, without) in [
+            ("in the window", &whole, "own", NOON, true, true),
+            ("before the first backup", &whole, "own", EARLY, false, false),
+            ("before an open gap", &open_gap, "own", NOON, true, false),
+            ("before a closed gap", &closed_gap, "own", EARLY, true, false),
+            ("after a closed gap", &closed_gap, "own", NOON, true, true),
+            ("in another directory", &whole, "earlier", EARLY, true, false),
+        ] {
+            let restore = json!({"repository": "a", "clusterUid": directory, "target": {"time": time}});
+            let restore: Restore = serde_json::from_value(restore).unwrap();
+            let is_accepted = |is_rehearsed| ensure_in_window(cluster, &restore, is_rehearsed).is_ok();
+            assert_eq!((is_accepted(true), is_accepted(false)), (with_rehearsal, without), "{case}");
+        }
+    }
+}
