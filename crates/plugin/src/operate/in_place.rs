@@ -21,7 +21,7 @@ mod warning;
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, anyhow, bail, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use api::{PostgresCluster, volume_deletion};
 use kube::ResourceExt as _;
 
@@ -204,12 +204,7 @@ async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outco
         let mut before = journal.clone();
         let mut result = Box::pin(take_step(&mut journal)).await;
         if before.state.stage == Stage::JudgeStop {
-            result = result.and_then(|progress| match stop_watch.check(progress) {
-                Progress::Stalled(state) => {
-                    Err(anyhow!("the stop of {} makes no progress ({state})", place.name))
-                }
-                progress => Ok(progress),
-            });
+            result = result.and_then(|it| stopping::fail_if_stalled(&mut stop_watch, &place.name, it));
         }
         // A cluster must not stay stopped because of a refusal that no repetition ends. Writing the journal as it was
         // read fails if another command has gone on meanwhile.

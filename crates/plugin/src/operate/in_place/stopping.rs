@@ -11,7 +11,7 @@ use serde_json::json;
 use super::journal::{Journal, Stage};
 use super::original::Original;
 use super::{checks, deletion, is_deleted, manifest, pods, present, rehearsal, source, volumes};
-use crate::operate::follow::Progress;
+use crate::operate::follow::{Progress, StallWatch};
 use crate::rights::Right;
 
 /// Finds what would fail after the deletion, while the cluster still runs.
@@ -118,6 +118,14 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     journal.step(Stage::Delete, line).await
 }
 
+/// A stalled stop is an error, so that it is undone. Merely leaving it would keep the cluster down.
+pub(super) fn fail_if_stalled(watch: &mut StallWatch, name: &str, progress: Progress) -> Result<Progress> {
+    match watch.check(progress) {
+        Progress::Stalled(state) => bail!("the stop of {name} makes no progress ({state})"),
+        progress => Ok(progress),
+    }
+}
+
 /// After another edit, the primary's report could be about other repositories than the spec has.
 fn ensure_only_stopped(journal: &Journal, cluster: &PostgresCluster) -> Result<()> {
     let own_edits = i64::from(!journal.state.was_stopped);
@@ -165,4 +173,25 @@ pub(super) async fn undo(journal: &mut Journal, why: Option<String>) -> Result<P
         Some(why) => Progress::Failed(format!("{why}. Nothing was deleted")),
         None => Progress::Done(format!("the restore is cancelled, and {name} keeps its data")),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::rights::CallError;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stop_fails_after_ten_minutes_without_progress() {
+        let mut watch = StallWatch::default();
+        for state in ["two pods are left", "two pods are left", "one pod is left", "one pod is left"] {
+            let running = Progress::Running(state.to_owned());
+            assert_eq!(fail_if_stalled(&mut watch, "pg", running.clone()).unwrap(), running);
+            tokio::time::advance(Duration::from_mins(9)).await;
+        }
+        let error = fail_if_stalled(&mut watch, "pg", Progress::Running("one pod is left".to_owned()));
+        // A failed call would be repeated. Any other error in this stage starts the cluster again.
+        assert!(!error.unwrap_err().is::<CallError>() && Stage::JudgeStop.precedes_deletion());
+    }
 }
