@@ -23,6 +23,7 @@ mod ineffective;
 mod leadership;
 mod login_secrets;
 mod lost_record;
+mod namespace_deletion;
 mod obstacles;
 mod own_certificate;
 mod placement;
