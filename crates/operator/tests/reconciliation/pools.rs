@@ -141,11 +141,28 @@ impl Model {
         members
     }
 
+    /// Steps until nothing changes. The time stands still, so further steps would only repeat the last one.
     fn settle(&mut self) -> DesiredMembers {
         for _ in 0..20 {
-            self.step();
+            let before = self.changing_state();
+            let members = self.step();
+            if self.changing_state() == before {
+                return members;
+            }
         }
         self.step()
+    }
+
+    /// Everything that [`Self::step`] changes, except what [`Self::observe`] derives from it.
+    fn changing_state(&self) -> impl PartialEq + use<> {
+        let objects = &self.objects;
+        (
+            (self.cluster.status.clone(), self.leader.clone(), self.standbys.clone()),
+            (objects.templates.clone(), objects.settings.clone()),
+            (objects.stateful_set.clone(), objects.pools.stateful_sets.clone()),
+            (objects.pods.clone(), objects.claims.clone()),
+            (self.deleted.len(), self.deleted_claims.len()),
+        )
     }
 
     fn play_kubernetes(&mut self) {
