@@ -41,3 +41,44 @@ impl PgBackRest {
         Ok(BackupTraces { beginnings, has_list: list.is_some(), is_unversioned })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::PermissionsExt as _;
+    use std::time::Duration;
+
+    use super::*;
+    use crate::{Azure, AzureLogin, Installation, RepositoryConfig, Secret, Server, Store};
+
+    /// Stands in for pgBackRest. It always takes longer than the test's timeout.
+    const SLOW: &str =
+        "#!/bin/sh\ncase \"$*\" in *--repo-target-time*) exec /bin/sleep 0.2;; esac\nexec /bin/sleep 60\n";
+
+    #[tokio::test]
+    async fn only_reading_an_earlier_state_outlasts_the_usual_timeout() {
+        let scratch = tempfile::tempdir().unwrap();
+        let directory = scratch.path();
+        let program = directory.join("pgbackrest");
+        std::fs::write(&program, SLOW).unwrap();
+        std::fs::set_permissions(&program, std::fs::Permissions::from_mode(0o755)).unwrap();
+        let store = Store::Azure(Azure {
+            account: "shop".to_owned(),
+            container: "backups".to_owned(),
+            endpoint: "127.0.0.1:1".to_owned(),
+            path_style: true,
+            login: AzureLogin::Shared(Secret::new("a2V5")),
+        });
+        let (path, passphrase) = ("/clusters".to_owned(), Secret::new("key"));
+        let config = RepositoryConfig { store, path, passphrase, authority: None, plain_http: true };
+        let (data, socket) = (directory.join("data"), directory.to_owned());
+        let server = Server { data, socket, port: 5432, processes: 1, standby: None };
+        let installation = Installation::at(directory).unwrap();
+        let present = PgBackRest::configure(&installation, directory, &config, &server).unwrap();
+
+        let timeout = Duration::from_millis(10);
+        let late = present.run_command("repo-ls", &[], timeout).await;
+        assert!(matches!(late, Err(Error::Late { .. })), "{late:?}");
+        let earlier = present.as_of(Some(Timestamp::UNIX_EPOCH));
+        earlier.run_command("repo-ls", &[], timeout).await.unwrap();
+    }
+}

@@ -254,4 +254,15 @@ mod tests {
             assert!(paths.contains(&constant), "{constant}");
         }
     }
+
+    #[test]
+    fn a_pgbackrest_that_cannot_page_through_versions_is_refused() {
+        for (version, is_accepted) in
+            [("2.9-1", false), ("2.59.1-2", false), ("2.60.0-1", true), ("2.100.0-1", true), ("3.0-1", true)]
+        {
+            let (name, sha256) = (PROGRAM.to_owned(), String::new());
+            let package = Package { name, version: version.to_owned(), sha256 };
+            assert_eq!(check_version(&[package]).is_ok(), is_accepted, "{version}");
+        }
+    }
 }

@@ -129,6 +129,13 @@ mod tests {
     }
 
     #[test]
+    fn the_workflow_for_kind_names_its_version() {
+        let text = workflow("kind.yaml");
+        let step = text.split("- uses: ").find(|step| step.starts_with("helm/kind-action")).unwrap();
+        assert!(step.lines().any(|line| line.trim().starts_with("version: v")), "{step}");
+    }
+
+    #[test]
     fn workflows_only_call_xtask() {
         for name in ["test.yaml", "release.yaml"] {
             let text = workflow(name);
