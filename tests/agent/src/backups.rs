@@ -29,7 +29,7 @@ use fixture::BackedUpCluster;
 
 type Test = for<'a> fn(&'a BackedUpCluster) -> LocalBoxFuture<'a, anyhow::Result<()>>;
 
-const TESTS: [(&str, Test); 45] = [
+const TESTS: [(&str, Test); 46] = [
     ("load-paced-checkpoints", |it| Box::pin(load::checkpoints_are_paced(it))),
     ("load-main-thread", |it| Box::pin(load::main_thread_touches_no_volume(it))),
     ("load-catch-up", |it| Box::pin(load::standby_catches_up_from_the_archive(it))),
@@ -50,6 +50,7 @@ const TESTS: [(&str, Test); 45] = [
     ("store-without-tls", |it| Box::pin(identity::plain_http_is_explicit(it))),
     ("history-is-renewed", |it| Box::pin(lifecycle::history_is_renewed(it))),
     ("full-backup-is-lost", |it| Box::pin(lifecycle::lost_full_backup_is_replaced(it))),
+    ("retention-is-suspended", |it| Box::pin(lifecycle::retention_is_suspended(it))),
     ("info-files-are-lost", |it| Box::pin(lifecycle::info_files_are_lost(it))),
     ("rolled-back-on-one-timeline", |it| Box::pin(roll_back::on_one_timeline(it))),
     ("rolled-back-over-a-switchover", |it| Box::pin(roll_back::over_a_switchover(it))),
@@ -77,13 +78,14 @@ const TESTS: [(&str, Test); 45] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 26] = [
+const LONG: [&str; 27] = [
     "load-paced-checkpoints",
     "load-catch-up",
     "load-delta-repair",
     "load-archived-history",
     "load-restore-resumes",
     "full-backup-is-lost",
+    "retention-is-suspended",
     "secret-without-api-server",
     "secret-deleted-before-stop",
     "leftover-restore",

@@ -1,12 +1,14 @@
-//! Tests a repository from which files disappear, as they do under a lifecycle rule of the bucket.
+//! Tests a repository from which files disappear, by the retention or under a lifecycle rule of the bucket.
 
 use std::fs;
 use std::time::SystemTime;
 
 use anyhow::{Context as _, anyhow, ensure};
+use api::names;
 use serde_json::{Value, json};
 
 use super::fixture::{BackedUpCluster, PREFIX};
+use crate::objects::CLUSTER;
 
 /// A rule that removes files by age must not remove a file that a younger backup needs.
 pub(super) async fn history_is_renewed(cluster: &BackedUpCluster) -> anyhow::Result<()> {
@@ -79,4 +81,28 @@ pub(super) async fn lost_full_backup_is_replaced(cluster: &BackedUpCluster) -> a
         })
         .await?;
     cluster.wait_for_backups(1).await.map(drop)
+}
+
+/// The operator asks for this while another cluster is restored from an old backup.
+pub(super) async fn retention_is_suspended(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    let keep_until = |time: &str| {
+        let mut map = cluster.api.get("configmaps", &names::settings(CLUSTER)).unwrap();
+        map["data"][names::KEEP_BACKUPS_KEY] = time.into();
+        cluster.api.put("configmaps", map);
+    };
+    cluster.start(1).await?;
+    keep_until("2099-01-01T00:00:00Z");
+    let mut repository = cluster.store.repository(PREFIX);
+    repository["retention"] = json!({"full": 1});
+    cluster.change_settings(&json!({"backup": {"repositories": [repository]}}));
+    cluster.request_backup("second", "full");
+    cluster.wait_for_backups(2).await?;
+    // The expiry precedes each backup, so it has had its turn when this one is listed.
+    cluster.request_backup("third", "incremental");
+    cluster.wait_for_backups(3).await?;
+
+    keep_until("2020-01-01T00:00:00Z");
+    // A change of the requests makes the leader look at the repository at once.
+    cluster.set_backup_requests(&json!([]));
+    cluster.wait_for_backups(2).await.map(drop)
 }
