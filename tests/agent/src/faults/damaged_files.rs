@@ -1,5 +1,6 @@
 //! Tests that a member whose control file is damaged or missing ends on SIGTERM. Otherwise its pod stays for
-//! the whole grace period, and the member can neither be stopped nor cloned anew.
+//! the whole grace period, and the member can neither be stopped nor cloned anew. A member without WAL says why
+//! it is down.
 
 use std::fs;
 
@@ -15,6 +16,7 @@ pub(crate) fn trials() -> Vec<Trial> {
     vec![
         on_new_cluster("damaged-standby-ends", standby_ends),
         on_new_cluster("damaged-leader-ends", leader_ends).with_kind("long"),
+        on_new_cluster("damaged-wal-is-named", missing_wal_is_named).with_kind("long"),
     ]
 }
 
@@ -31,6 +33,26 @@ async fn leader_ends(cluster: &TestCluster) -> Result<()> {
     let leader = cluster.member("pg-0");
     crash_without_control_file(leader).await?;
     expect_end_on_sigterm(leader).await
+}
+
+/// The server resets the agent's connection as it exits. The status must have the server's reason instead.
+async fn missing_wal_is_named(cluster: &TestCluster) -> Result<()> {
+    let member = cluster.member("pg-0");
+    member.start();
+    cluster.wait_for_roles("the leader", "pg-0", None).await?;
+    member.kill();
+    for entry in fs::read_dir(member.layout.data().join("pg_wal"))? {
+        let path = entry?.path();
+        if path.is_file() {
+            fs::remove_file(path)?;
+        }
+    }
+    member.start();
+    until("PostgreSQL's reason in the status", || {
+        let status = cluster.status().to_string();
+        status.contains("checkpoint record").then_some(()).ok_or(status)
+    })
+    .await
 }
 
 /// A running server could overwrite a damaged control file, but does not create a missing one.
