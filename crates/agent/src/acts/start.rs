@@ -40,6 +40,8 @@ const STANDBY_START_WAIT: Duration = Duration::from_secs(3);
 /// How long a starting PostgreSQL may make no progress, for example because a library blocks. A recovery that
 /// makes progress has no time limit, but the main loop can cancel the wait to stop or seal the server.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long a server that has broken a connection may take to exit, for its exit to count as the cause.
+const EXIT_WAIT: Duration = Duration::from_secs(2);
 const CERTIFICATE_WAIT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -291,8 +293,19 @@ async fn wait_for_session(context: &Context) -> anyhow::Result<()> {
             {
                 return Ok(());
             }
-            Err(ConnectError::Failed(error)) => return Err(error).context("opening the first session"),
+            Err(ConnectError::Failed(error)) => {
+                // A server that cannot start resets its connections before it exits. Only its log says why.
+                if error.as_db_error().is_some() || !exits_soon(context).await {
+                    return Err(error).context("opening the first session");
+                }
+            }
             Err(_) => tokio::time::sleep(poll_interval(clock::now().since(began), POLL_INTERVAL)).await,
         }
     }
+}
+
+async fn exits_soon(context: &Context) -> bool {
+    let mut state = context.server.postmaster.watch_state();
+    let exited = async { state.wait_for(|state| state.pid().is_none()).await.is_ok() };
+    tokio::time::timeout(EXIT_WAIT, exited).await.unwrap_or(false)
 }
