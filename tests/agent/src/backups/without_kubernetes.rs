@@ -17,6 +17,8 @@ const PAGE: &str = include_str!("../../../../docs/restore-without-kubernetes.md"
 /// Adds the lines that the page's table names for `pathStyle` and `caSecret`.
 const ADAPT_TO_THE_STORE: &str =
     r#"printf '%s\n' repo1-s3-uri-style=path "repo1-storage-ca-file=$PWD/ca.crt" >> pgbackrest.conf"#;
+/// Without this option, PostgreSQL searches for the latest timeline itself.
+const NAME_THE_TIMELINE: &str = " --target-timeline=$((timeline))";
 const PRINT_DUMPED_TABLE: &str = "pg_restore --data-only --table=kept --file=- app.dump";
 
 pub(super) async fn page_brings_the_data_back(cluster: &BackedUpCluster) -> anyhow::Result<()> {
@@ -30,17 +32,21 @@ pub(super) async fn page_brings_the_data_back(cluster: &BackedUpCluster) -> anyh
     write(cluster, "pg-1", "INSERT INTO public.kept VALUES ('row 3')").await?;
     let last = cluster.archive_all("pg-1").await?;
     cluster.kill_all();
-    ensure!(cluster.store.find(PREFIX, "00000002.history").is_err(), "no timeline was skipped");
+    ensure!(last.starts_with("00000004"), "no timeline was skipped before {last}");
 
     let before = cluster.store.files(PREFIX);
+    let plain = PAGE.replace(NAME_THE_TIMELINE, "");
+    ensure!(plain != PAGE, "the page names the timeline in another way");
     let (all, earlier) =
-        tokio::try_join!(follow_page(cluster, "all", ""), follow_page(cluster, "time", &time))?;
+        tokio::try_join!(follow_page(cluster, "all", &plain, ""), follow_page(cluster, "time", PAGE, &time))?;
     ensure!(all == ["row 1", "row 2", "row 3"], "the end of the archive has {all:?}");
     ensure!(earlier == ["row 1", "row 2"], "{time} has {earlier:?}");
     ensure!(cluster.store.files(PREFIX) == before, "the commands have changed the repository");
 
+    // Earlier releases left this gap, which the page's own commands must pass to reach the damaged segment.
+    fs::remove_file(cluster.store.find(PREFIX, "00000002.history").map_err(anyhow::Error::msg)?)?;
     fs::write(cluster.store.find(PREFIX, &format!("{last}-")).map_err(anyhow::Error::msg)?, [0x55; 64])?;
-    let damaged = follow_page(cluster, "damaged", "").await;
+    let damaged = follow_page(cluster, "damaged", PAGE, "").await;
     let has_stopped =
         damaged.as_ref().is_err_and(|error| error.to_string().contains("could not restore file"));
     ensure!(has_stopped, "an unreadable segment was taken for the end of the archive: {damaged:?}");
@@ -53,7 +59,7 @@ async fn write(cluster: &BackedUpCluster, leader: &str, sql: &str) -> anyhow::Re
 }
 
 /// Records a term on timeline 3 whose winner never became primary, so that the next leader takes timeline 4.
-/// Its promotion may pass through timeline 3, but never through 2, which the archive therefore lacks.
+/// Its promotion may pass through timeline 3, but never through 2, which is therefore no ancestor.
 fn skip_a_timeline(cluster: &BackedUpCluster) -> anyhow::Result<()> {
     let mut lease = cluster.api.get("leases", &names::lease(CLUSTER)).context("there is no Lease")?;
     let mut record = crate::state::record(lease.clone()).context("there is no record")?;
@@ -67,9 +73,14 @@ fn skip_a_timeline(cluster: &BackedUpCluster) -> anyhow::Result<()> {
 }
 
 /// Runs the page's `sh` blocks in one shell and a new directory. Returns the rows of the dump that they take.
-async fn follow_page(cluster: &BackedUpCluster, name: &str, time: &str) -> anyhow::Result<Vec<String>> {
+async fn follow_page(
+    cluster: &BackedUpCluster,
+    name: &str,
+    page: &str,
+    time: &str,
+) -> anyhow::Result<Vec<String>> {
     let mut blocks: Vec<&str> =
-        PAGE.split("\n```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("\n```")?.0)).collect();
+        page.split("\n```sh\n").skip(1).filter_map(|rest| Some(rest.split_once("\n```")?.0)).collect();
     blocks.insert(1, ADAPT_TO_THE_STORE);
     blocks.push(PRINT_DUMPED_TABLE);
 
