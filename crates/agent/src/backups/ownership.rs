@@ -85,7 +85,7 @@ fn is_own_history(archived: &History, own: &History, record: &Record) -> bool {
         return true;
     }
     // The timeline may have been abandoned. Later terms count too: a file that one of them has planted forks
-    // where that term does, and earlier releases archived such files.
+    // where that term does, and is archived if its number has no other file.
     let fork = archived.ancestors.last().map(|fork| fork.at);
     let mut terms = record.history.iter().filter(|term| term.timeline >= archived.timeline);
     let is_forgotten = record.history.first().is_none_or(|oldest| archived.timeline <= oldest.timeline);

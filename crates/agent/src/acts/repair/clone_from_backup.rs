@@ -161,7 +161,7 @@ impl CloneSource {
         let (_, first) = first.context("the backup does not name its first WAL segment")?;
         let history = &self.history;
         ensure!(!is_abandoned(&self.backup, history, size), "the backup is not part of the leader's history");
-        // The archive has no files for skipped timelines, at which PostgreSQL's search would stop (B2).
+        // The archive may lack the files of skipped timelines, at which PostgreSQL's search would stop (B2).
         let (wal, all) = (data.join("pg_wal"), history.clone());
         off_thread::run(move || fed_files::write_histories(&wal, &all)).await?;
         let begin = first * size.bytes();

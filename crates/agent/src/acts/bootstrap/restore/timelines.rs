@@ -37,6 +37,13 @@ pub(super) async fn complete_plan(
         let list = || source.repository.last_segments(info, timeline..=timeline);
         plan.last_segment = source.read_through_outages(list).await?.remove(&timeline);
     }
+    // A skipped timeline has a history file too. Its restore would succeed with the data from before the fork.
+    let is_in_earlier_directory = source.earlier_with(Timeline(timeline)).is_some();
+    ensure!(
+        plan.last_segment.is_some() || is_in_earlier_directory || plan.target.timeline.is_none(),
+        "target.timeline: the archive has no WAL of timeline {timeline}, which a failover may have skipped; choose \
+         another timeline, or remove the field"
+    );
     Ok(plan)
 }
 
