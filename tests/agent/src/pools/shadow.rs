@@ -1,6 +1,6 @@
 //! Tests of shadows. Their delay is an hour while they must not replay, and a second while they should.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
 use api::names::ports;
@@ -10,10 +10,13 @@ use postgres::Session;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 use tokio::time::sleep;
+use tokio_postgres::NoTls;
+use tokio_postgres::error::SqlState;
 
 use super::checks::{holds, wait_for_status, wait_for_writes, wait_until_current, wait_until_holds};
 use crate::crash_scenarios::remove_wal;
 use crate::member::LocalMember;
+use crate::objects::put_app_secret;
 use crate::strangers::get;
 use crate::test_cluster::{TestCluster, WAIT_TIMEOUT, until};
 
@@ -56,8 +59,36 @@ pub(super) async fn it_gives_a_dropped_table_back(cluster: &TestCluster) -> anyh
     .await?;
     ensure!(holds(shadow, HAS_ALL_ORDERS).await?);
 
+    wait_for_login(shadow, "secret", None).await?;
+    put_app_secret(&cluster.api, "rotated");
+    wait_for_login(shadow, "secret", Some(SqlState::INVALID_AUTHORIZATION_SPECIFICATION)).await?;
+
     follow(cluster, SECOND);
-    wait_until_holds(shadow, HAS_NO_ORDERS).await
+    wait_until_holds(shadow, HAS_NO_ORDERS).await?;
+    wait_for_login(shadow, "rotated", None).await
+}
+
+/// Waits until the application's login fails with `refusal`, or succeeds if that is `None`.
+async fn wait_for_login(
+    shadow: &LocalMember,
+    password: &str,
+    refusal: Option<SqlState>,
+) -> anyhow::Result<()> {
+    let mut config = tokio_postgres::Config::new();
+    config.host(shadow.address.to_string()).port(ports::POSTGRES).connect_timeout(WAIT_TIMEOUT);
+    config.user("app").dbname("app").password(password);
+    let start = Instant::now();
+    loop {
+        let error = config.connect(NoTls).await.err();
+        if error.as_ref().map(tokio_postgres::Error::code) == refusal.as_ref().map(Some) {
+            return Ok(());
+        }
+        ensure!(
+            start.elapsed() < WAIT_TIMEOUT,
+            "the login with {password:?} gives {error:?}, not {refusal:?}"
+        );
+        sleep(Duration::from_millis(200)).await;
+    }
 }
 
 pub(super) async fn it_keeps_its_position(cluster: &TestCluster) -> anyhow::Result<()> {
