@@ -60,10 +60,11 @@ pub(crate) fn next_upkeep(
             }
             _ => false,
         };
-        // A standby site gets the roles of the other site's resources.
+        // A standby site gets the roles of the other site's resources, and a shadow follows the password Secrets.
         let may_change = || {
             !context.access.has_no_teams(run)
                 || is_fed(view)
+                || super::shadow::is_shadow(context)
                 || context.cluster_config.get().databases.is_some()
         };
         is_open && times.may_start(Upkeep::Access, run, now) && may_change()

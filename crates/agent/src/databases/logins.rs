@@ -5,10 +5,11 @@ use std::collections::BTreeSet;
 use api::databases::{Connect, Namespaces, WantedDatabase, WantedObjects};
 use postgres::Session;
 use postgres::catalog::databases::{
-    ALL_ROLES, DatabasesError, ListedRoles, close_deleted_roles, ensure_teams, list_roles_without_resource,
+    ALL_ROLES, DatabasesError, ListedRoles, RoleSpec, close_deleted_roles, ensure_teams,
+    list_roles_without_resource,
 };
 
-use super::specs::claim;
+use super::specs::{claim, role_of};
 use super::{ManagedDatabases, WantedObject};
 
 pub(super) async fn restrict_teams(
@@ -52,6 +53,14 @@ pub(crate) fn listed_roles<'a>(
     }
     listed.incomplete_in.extend(namespaces.incomplete_in.iter().map(String::as_str));
     (!namespaces.incomplete || !listed.incomplete_in.is_empty()).then_some(listed)
+}
+
+/// The roles that the leader applies in full.
+pub(crate) fn wanted_roles(wanted: &WantedObjects, cluster_identity: &str) -> Vec<RoleSpec> {
+    let roles = wanted.roles.iter().filter(|role| !role.mark.drop);
+    roles
+        .filter_map(|role| role_of(role, claim(wanted, &WantedObject::Role(role), cluster_identity)).ok())
+        .collect()
 }
 
 /// Closes the roles that this attempt and the one before it have found without a resource. The pause between them

@@ -131,6 +131,12 @@ impl StoredPassword {
         self.applied.as_ref().is_none_or(|applied| applied.accepts(password) != Some(true))
     }
 
+    /// Whether [`apply`] would replace the role's password with `password`. On a standby, this means that the role
+    /// still has a password that the primary has replaced.
+    pub async fn is_outdated(&self, password: &str) -> bool {
+        self.was_applied() && self.must_be_replaced(password).await && self.differs_from_applied(password)
+    }
+
     /// Why a login with `password` would fail. `None` if the login would succeed or the outcome is unknown.
     pub async fn difference(&self, password: &str) -> Option<Difference> {
         match &self.password {

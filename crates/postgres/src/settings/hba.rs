@@ -157,7 +157,7 @@ impl Hba {
                 if !self.superuser_over_network {
                     add(&format!("host all {SUPERUSER} all reject"));
                 }
-                if let Some(line) = self.teams.as_ref().and_then(TeamAccess::line_for_deleted_roles) {
+                if let Some(line) = self.teams.as_ref().and_then(TeamAccess::line_for_refused_roles) {
                     add(&line);
                 }
                 if !self.user_lines.is_empty() {

@@ -10,10 +10,11 @@ use postgres::catalog::databases::AccessSurvey;
 use postgres::settings::TeamAccess;
 use postgres::settings::reload::reload;
 
+use super::passwords::accounts;
 use crate::acts::context::Context;
 use crate::acts::shadow::is_shadow;
 use crate::databases::apply::read_wanted;
-use crate::databases::logins::listed_roles;
+use crate::databases::logins::{listed_roles, wanted_roles};
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -61,11 +62,8 @@ async fn survey(context: &Context) -> anyhow::Result<AccessSurvey> {
     let is_complete = !survey.lacks_object_rights();
     let was_complete = context.access.had_object_rights.swap(is_complete, Ordering::Relaxed);
     anyhow::ensure!(is_complete || !was_complete, "the rights of the teams were not read in full");
-    if let Some(wanted) = Box::pin(list_for_shadow(context)).await {
-        let settings = context.settings()?;
-        if let Some(listed) = listed_roles(&wanted, &settings.cluster.identity) {
-            survey.refuse_deleted_roles(&*context.server.session().await?, &listed).await?;
-        }
+    if is_shadow(context) {
+        Box::pin(refuse_former_logins(context, &mut survey)).await?;
     }
     let teams = survey.team_access();
     let mut last = context.access.lock();
@@ -74,12 +72,29 @@ async fn survey(context: &Context) -> anyhow::Result<AccessSurvey> {
     Ok(survey)
 }
 
-/// A shadow's catalogs are days old, so only the list tells it of deleted roles. It keeps the last list while it cannot
-/// read a newer one. Returns `None` on other members, and for a list that does not name all resources.
-async fn list_for_shadow(context: &Context) -> Option<Arc<WantedObjects>> {
-    if !is_shadow(context) {
-        return None;
+/// A shadow's catalogs are days old, so only the Secrets and the list tell it of new passwords and deleted roles.
+async fn refuse_former_logins(context: &Context, survey: &mut AccessSurvey) -> anyhow::Result<()> {
+    let wanted = Box::pin(list_for_shadow(context)).await;
+    let secrets = context.cluster_config.get().secrets();
+    let settings = context.settings()?;
+    let session = context.server.session().await?;
+    if let Some(secrets) = &secrets {
+        for (account, password) in accounts(&settings.init.owner, secrets) {
+            survey.refuse_outdated_account(&session, account, password).await?;
+        }
     }
+    let Some(wanted) = wanted else { return Ok(()) };
+    let roles = wanted_roles(&wanted, &settings.cluster.identity);
+    survey.refuse_outdated_roles(&session, &roles).await?;
+    if let Some(listed) = listed_roles(&wanted, &settings.cluster.identity) {
+        survey.refuse_deleted_roles(&session, &listed).await?;
+    }
+    Ok(())
+}
+
+/// A shadow keeps the last list while it cannot read a newer one. Returns `None` for a list that does not name all
+/// resources.
+async fn list_for_shadow(context: &Context) -> Option<Arc<WantedObjects>> {
     let digest = context.cluster_config.get().databases?;
     let lock = || context.access.list.lock().unwrap_or_else(PoisonError::into_inner);
     let is_current = lock().as_ref().is_some_and(|(known, _)| *known == digest);

@@ -91,7 +91,7 @@ fn secret_of(cluster: &str, account: Account<'_>) -> String {
     }
 }
 
-fn accounts<'a>(owner: &'a str, secrets: &'a PasswordSecrets) -> [(Account<'a>, &'a str); 2] {
+pub(super) fn accounts<'a>(owner: &'a str, secrets: &'a PasswordSecrets) -> [(Account<'a>, &'a str); 2] {
     [(Account::Superuser, &secrets.superuser.password), (Account::Application(owner), &secrets.app.password)]
 }
 

@@ -12,7 +12,7 @@ pub const TEAM_GROUP: &str = "matriarch_teams";
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct TeamAccess {
     /// The roles, of any namespace, that may enter no database although they still have `LOGIN`.
-    pub(crate) deleted: Vec<String>,
+    pub(crate) refused: Vec<String>,
     /// The roles that, with their members, may enter every database.
     pub(crate) everywhere: Vec<String>,
     pub(crate) databases: Vec<DatabaseAccess>,
@@ -34,8 +34,8 @@ impl TeamAccess {
         !self.databases.is_empty()
     }
 
-    pub(super) fn line_for_deleted_roles(&self) -> Option<String> {
-        Some(format!("host all {} all reject", list(self.deleted.iter().map(|role| quote(role)))?))
+    pub(super) fn line_for_refused_roles(&self) -> Option<String> {
+        Some(format!("host all {} all reject", list(self.refused.iter().map(|role| quote(role)))?))
     }
 
     /// The lines before the user's, which could admit anybody. The first matching line decides, so these must name

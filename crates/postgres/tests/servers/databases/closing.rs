@@ -183,3 +183,32 @@ each_major!(a_server_that_has_not_replayed_a_closing_refuses_the_role, async |la
     assert_eq!(one.login("leaver", "postgres", None).await, Err("28000".to_owned()));
     one.login("stays", "postgres", None).await.unwrap();
 });
+
+each_major!(a_server_that_has_not_replayed_a_new_password_refuses_the_role, async |lab| {
+    let one = trusting(&lab).await;
+    let session = one.session().await;
+    let mut roles = ["rotated", "locked", "same"].map(|name| with_password(new_role("shop", name), "first"));
+    for role in &mut roles {
+        edit_role(&session, role).await.unwrap();
+    }
+    let [rotated, locked, same] = roles;
+    // Another namespace cannot lock a role out by asking for its name.
+    let stranger = with_password(successor("team-a", "same"), "second");
+    let mut wanted = [with_password(rotated, "second"), RoleSpec { login: false, ..locked }, same, stranger];
+    let follow = async |wanted: &[RoleSpec]| {
+        let mut survey = AccessSurvey::read(&session).await.unwrap();
+        survey.refuse_outdated_roles(&session, wanted).await.unwrap();
+        let mut settings = one.settings.clone();
+        settings.hba.teams = Some(survey.team_access());
+        gate::open(&one.layout, &session, &settings, TIMEOUT).await.unwrap();
+    };
+    follow(&wanted).await;
+    for name in ["rotated", "locked"] {
+        assert_eq!(one.login(name, "postgres", None).await, Err("28000".to_owned()), "{name}");
+    }
+    one.login("same", "postgres", None).await.unwrap();
+
+    edit_role(&session, &mut wanted[0]).await.unwrap();
+    follow(&wanted).await;
+    one.login("rotated", "postgres", None).await.unwrap();
+});

@@ -6,8 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::catalog::databases::registry::Registry;
-use crate::catalog::databases::role::closing::{ListedRoles, closed_roles, find_deleted_roles};
-use crate::catalog::databases::{DatabasesError, ObjectKind};
+use crate::catalog::databases::role::closing::{
+    ListedRoles, closed_roles, find_deleted_roles, find_outdated_roles,
+};
+use crate::catalog::databases::{DatabasesError, ObjectKind, RoleSpec};
+use crate::catalog::passwords::{Account, StoredPassword};
 use crate::server::session::{Session, SqlError, column};
 use crate::settings::{DatabaseAccess, SUPERUSER, TEAM_GROUP, TeamAccess};
 
@@ -56,6 +59,8 @@ pub struct AccessSurvey {
     closed: Vec<u32>,
     /// The roles whose closing this server has yet to replay, by their OIDs.
     deleted: BTreeMap<u32, String>,
+    /// The roles whose new password or `NOLOGIN` this server has yet to replay. Their sessions stay, as on the primary.
+    outdated: BTreeSet<String>,
     lacks_object_rights: bool,
 }
 
@@ -143,7 +148,14 @@ impl AccessSurvey {
             tracing::warn!(%error, "rights on the objects in a database admit no team to it for now");
         }
         let (closed, lacks_object_rights) = (closed_roles(&registry), added.is_err());
-        Ok(Self { roles, databases, closed, deleted: BTreeMap::new(), lacks_object_rights })
+        Ok(Self {
+            roles,
+            databases,
+            closed,
+            deleted: BTreeMap::new(),
+            outdated: BTreeSet::new(),
+            lacks_object_rights,
+        })
     }
 
     /// Whether the survey admits teams only by namespace and by rights on the databases themselves.
@@ -165,9 +177,37 @@ impl AccessSurvey {
         Ok(())
     }
 
+    /// Also refuses the roles whose password or `LOGIN` the primary takes away for `wanted`. A standby cannot change a
+    /// password, so only this keeps the former one out of a delayed standby.
+    pub async fn refuse_outdated_roles(
+        &mut self,
+        session: &Session,
+        wanted: &[RoleSpec],
+    ) -> Result<(), DatabasesError> {
+        match find_outdated_roles(session, wanted).await {
+            Err(DatabasesError::DamagedRegistry) => {}
+            found => self.outdated.extend(found?),
+        }
+        Ok(())
+    }
+
+    /// Like [`Self::refuse_outdated_roles`], for an account whose Secret has `password`.
+    pub async fn refuse_outdated_account(
+        &mut self,
+        session: &Session,
+        account: Account<'_>,
+        password: &str,
+    ) -> Result<(), SqlError> {
+        let stored = StoredPassword::read(session, account).await?;
+        if stored.is_outdated(password).await {
+            self.outdated.insert(account.role().to_owned());
+        }
+        Ok(())
+    }
+
     pub fn team_access(&self) -> TeamAccess {
         TeamAccess {
-            deleted: self.deleted.values().cloned().collect(),
+            refused: self.deleted.values().chain(&self.outdated).cloned().collect(),
             everywhere: self.names(|_, role| role.has_rights_everywhere),
             databases: self.databases.iter().map(|database| self.access_to(database)).collect(),
         }

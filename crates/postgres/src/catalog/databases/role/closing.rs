@@ -97,6 +97,19 @@ impl RegisteredRole {
         standing.is_some_and(|it| *it == Standing::Released || (it.is_closed() && self.can_log_in))
     }
 
+    fn is_outdated_by(&self, resource: &RoleSpec) -> bool {
+        let may_take_over =
+            || resource.claim.check_takeover(ObjectKind::Role, &self.name, Some(&self.entry)).is_ok();
+        if resource.name != self.name || (resource.claim.uid != self.uid && !may_take_over()) {
+            return false;
+        }
+        let is_replaced = resource.password.as_ref().is_some_and(|password| match &self.entry.password {
+            Some(salt) => *salt != password.verifier.salt_text(),
+            None => !password.generated,
+        });
+        is_replaced || (!resource.login && self.entry.login == Some(true))
+    }
+
     /// PostgreSQL reads the password when a login begins, and `LOGIN` when it ends. So a login with a password that
     /// goes only as the role opens could still succeed. A privileged role keeps it, because a new resource can take
     /// such a role over only with the same password. Call [`Self::set_standing`] in the same transaction.
@@ -185,6 +198,17 @@ pub(in crate::catalog::databases) async fn find_deleted_roles(
     let roles = RegisteredRole::read_all(session, &registry).await?.into_iter();
     let deleted = roles.filter(|role| role.entry.standing == applied_here && listed.lacks(role));
     Ok(deleted.filter_map(|role| Some((role.entry.oid?, role.name))).collect())
+}
+
+/// The names of the roles whose password or `LOGIN` the resources in `wanted` take away. This works on a standby too.
+pub(in crate::catalog::databases) async fn find_outdated_roles(
+    session: &Session,
+    wanted: &[RoleSpec],
+) -> Result<Vec<String>, DatabasesError> {
+    let registry = Registry::read(session).await?;
+    let roles = RegisteredRole::read_all(session, &registry).await?.into_iter();
+    let outdated = roles.filter(|role| wanted.iter().any(|resource| role.is_outdated_by(resource)));
+    Ok(outdated.map(|role| role.name).collect())
 }
 
 /// Gives back the `LOGIN` that a restore in place has taken, although the rest of the role's resource cannot be
