@@ -238,15 +238,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
                 cluster: &context.config.cluster,
                 cluster_identity: &settings.cluster.identity,
             };
-            // The task `Access` tries again, and reports the failure.
-            let update_access = || async {
-                if let Err(error) = access::update_access(context).await {
-                    tracing::warn!(
-                        error = format!("{error:#}"),
-                        "teams may not get into their databases yet"
-                    );
-                }
-            };
+            let update_access = || access::update_access(context);
             Box::pin(apply_databases(databases, context.server.facts.get().run, version, update_access)).await
         }
     }

@@ -16,9 +16,10 @@ use api::names;
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::catalog::databases::{
-    AppliedDatabase, Claim, DatabaseContents, DatabasesError, Difference, apply_database, drop_database,
-    drop_role, ensure_role, read_database_differences, read_role_differences, record_generations,
-    record_namespaces, wait_until_unused, withdraw_from_database, withdraw_from_role,
+    AppliedDatabase, Claim, DatabaseContents, DatabasesError, Difference, apply_database,
+    create_closed_database, drop_database, drop_role, ensure_role, read_database_differences,
+    read_role_differences, record_generations, record_namespaces, wait_until_unused, withdraw_from_database,
+    withdraw_from_role,
 };
 use postgres::files::extension_images::{ExtensionImages, MountedImage};
 use postgres::settings::SUPERUSER;
@@ -48,8 +49,9 @@ pub(crate) struct DatabasesContext<'a> {
 }
 
 /// `run` identifies the run of PostgreSQL, and `version` is the digest of the list, or [`NO_LIST`].
-/// `update_access` makes `pg_hba.conf` follow the catalogs, so that what is reported as applied admits its clients.
-pub(crate) async fn apply_databases<Updating: Future<Output = ()>>(
+/// `update_access` makes `pg_hba.conf` follow the catalogs, so that what is reported as applied admits its clients,
+/// and a new database no other team.
+pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>>>(
     context: DatabasesContext<'_>,
     run: u64,
     version: String,
@@ -73,7 +75,7 @@ pub(crate) async fn apply_databases<Updating: Future<Output = ()>>(
             Ok(()) | Err(DatabasesError::DamagedRegistry) => {}
             Err(error) => return Err(error.into()),
         }
-        Box::pin(update_access()).await;
+        warn_of_stale_access(Box::pin(update_access()).await);
     }
     let mut withheld = BTreeSet::new();
     if context.extension_images_pending {
@@ -107,8 +109,15 @@ pub(crate) async fn apply_databases<Updating: Future<Output = ()>>(
             }
             WantedObject::Database(database) | WantedObject::RefusedDatabase(database) => {
                 let contents = contents_of(database, &claim, namespaces, &withheld);
-                let applied =
-                    Box::pin(apply_wanted_database(&mut session, database, claim, contents, scope)).await?;
+                let applied = Box::pin(apply_wanted_database(
+                    &mut session,
+                    database,
+                    claim,
+                    contents,
+                    scope,
+                    &update_access,
+                ))
+                .await?;
                 Applied {
                     in_extensions: applied.in_extensions.filter(|_| wanted.report_extensions),
                     ..applied
@@ -117,7 +126,7 @@ pub(crate) async fn apply_databases<Updating: Future<Output = ()>>(
         });
     }
     if namespaces.is_some() {
-        Box::pin(update_access()).await;
+        warn_of_stale_access(Box::pin(update_access()).await);
     }
     let reviewed = async {
         let open = session.get().await?;
@@ -138,6 +147,13 @@ pub(crate) async fn apply_databases<Updating: Future<Output = ()>>(
         return Err(error.context("cannot close the roles whose PostgresRole is deleted"));
     }
     Ok(())
+}
+
+/// The task `Access` tries again, and reports the failure.
+fn warn_of_stale_access(updated: anyhow::Result<()>) {
+    if let Err(error) = updated {
+        tracing::warn!(error = format!("{error:#}"), "teams may not get into their databases yet");
+    }
 }
 
 /// Returns `None` if the cluster is paused, or if the operator has withdrawn the drop since the attempt began.
@@ -201,19 +217,32 @@ async fn apply_wanted_role(
     Ok(with_differences(report, differences, &spec.claim))
 }
 
-async fn apply_wanted_database(
+async fn apply_wanted_database<Updating: Future<Output = anyhow::Result<()>>>(
     session: &mut ReusedSession<'_>,
     database: &WantedDatabase,
     claim: Claim,
     contents: DatabaseContents,
     scope: Scope,
+    update_access: &impl Fn() -> Updating,
 ) -> anyhow::Result<Applied> {
     let spec = database_of(database, claim);
     let layout = session.layout;
     let enter = || Session::open_database(layout, &database.name, SQL_TIMEOUT);
     let open = session.get().await?;
     let outcome = match scope {
-        Scope::Everything => apply_database(open, enter, &spec, &contents).await,
+        Scope::Everything => match Box::pin(create_closed_database(open, &spec)).await {
+            Ok(is_closed) => {
+                if is_closed && let Err(error) = Box::pin(update_access()).await {
+                    let why = format!(
+                        "the new database stays closed until pg_hba.conf keeps other teams out of it, which the agent \
+                         tries again: {error:#}"
+                    );
+                    return Ok(Applied { error: Some(truncated(&why)), ..applied(&database.mark) });
+                }
+                apply_database(open, enter, &spec, &contents).await
+            }
+            Err(error) => Err(error),
+        },
         Scope::OnlyWithdrawals => {
             withdraw_from_database(open, enter, &spec, &contents).await.map(|()| AppliedDatabase::default())
         }

@@ -200,6 +200,24 @@ async fn home_of(
     })
 }
 
+/// Creates a missing database, but admits no connection to it until [`ensure_database`]. Returns whether the database
+/// waits for that call, which it also does after a crash.
+///
+/// In between, the caller makes `pg_hba.conf` name the database. Otherwise a user's line could admit another team,
+/// which would keep its access by creating a large object.
+pub async fn create_closed_database(
+    session: &Session,
+    database: &DatabaseSpec,
+) -> Result<bool, DatabasesError> {
+    let Some(existing) = ExistingDatabase::read(session, &database.name).await? else {
+        create_or_claim(session, database, NewDatabase::StaysClosed).await?;
+        return Ok(true);
+    };
+    let registry = Registry::read(session).await?;
+    let entry = registry.of_name(ObjectKind::Database, &database.name);
+    Ok(entry.is_some_and(|entry| entry.oid.is_none() && existing.matches(entry)))
+}
+
 /// Creates a database, or gives it back to its owner. An edit of the owner is left to [`apply_database`].
 ///
 /// `CREATE DATABASE` cannot run in a transaction, so the registry entry is written first. The new database's
@@ -208,6 +226,21 @@ async fn home_of(
 pub async fn ensure_database(
     session: &Session,
     database: &DatabaseSpec,
+) -> Result<EnsuredDatabase, DatabasesError> {
+    create_or_claim(session, database, NewDatabase::Opens).await
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum NewDatabase {
+    Opens,
+    /// Its entry stays without an OID, so that the next call completes it.
+    StaysClosed,
+}
+
+async fn create_or_claim(
+    session: &Session,
+    database: &DatabaseSpec,
+    new: NewDatabase,
 ) -> Result<EnsuredDatabase, DatabasesError> {
     let (kind, uid) = (ObjectKind::Database, &database.claim.uid);
     let mut registry = Registry::read(session).await?;
@@ -265,23 +298,24 @@ pub async fn ensure_database(
         has_set_search_path: ours.is_some_and(|ours| ours.has_set_search_path),
         ..RegistryEntry::new(kind, &database.name, existing.as_ref().map(|existing| existing.oid))
     };
-    let is_new = existing.is_none() || (is_ours && recorded.is_some_and(|recorded| recorded.oid.is_none()));
+    let is_new = existing.is_none() || earlier.is_some_and(|earlier| earlier.oid.is_none());
     if existing.is_none() {
         registry.claim(session, uid, entry.clone()).await?;
-        let closed = if database.options.is_private { " ALLOW_CONNECTIONS false" } else { "" };
-        let make =
-            format!("CREATE DATABASE {name} OWNER {owner}{closed}{}", database.options.creation_clauses()?);
+        let clauses = database.options.creation_clauses()?;
+        let make = format!("CREATE DATABASE {name} OWNER {owner} ALLOW_CONNECTIONS false{clauses}");
         session.batch("create a database", &make).await?;
         entry.oid = ExistingDatabase::read(session, &database.name).await?.map(|made| made.oid);
     } else if !has_owner && former_owner.is_none() {
         let give = format!("ALTER DATABASE {name} OWNER TO {owner}");
         session.batch("change the owner of a database", &give).await?;
     }
-    if is_new {
-        connect::open_new(session, &database.name, database.options.is_private).await?;
-    }
     let has_contents = !entry.grants.is_empty() || !entry.begun.is_empty();
-    registry.claim(session, uid, entry).await?;
+    if new == NewDatabase::Opens {
+        if is_new {
+            connect::open_new(session, &database.name, database.options.is_private).await?;
+        }
+        registry.claim(session, uid, entry).await?;
+    }
     Ok(EnsuredDatabase { has_contents, kept_owner, former_owner })
 }
 

@@ -21,7 +21,7 @@ pub enum Connect {
     Public,
 }
 
-/// A private database is created closed, because `CREATE DATABASE` lets everybody connect.
+/// A database is created closed, because `CREATE DATABASE` lets everybody connect.
 pub(super) async fn open_new(
     session: &Session,
     database: &str,

@@ -1,6 +1,6 @@
 //! Tests which databases the roles of teams enter, with and without a user's line in `pg_hba.conf`.
 
-use postgres::catalog::databases::{AccessSurvey, Connect, ensure_teams};
+use postgres::catalog::databases::{AccessSurvey, Connect, create_closed_database, ensure_teams};
 use postgres::failover::gate;
 
 use super::resources::{DatabaseResource, edit_role, make_role, new_role, trusting};
@@ -91,7 +91,22 @@ each_major!(teams_enter_only_their_databases_from_the_first_moment, async |lab| 
 });
 
 each_major!(a_users_line_lets_no_team_into_other_databases, async |lab| {
-    expect_only_own_databases(&trusting(&lab).await).await;
+    let one = trusting(&lab).await;
+    expect_only_own_databases(&one).await;
+
+    let session = one.session().await;
+    let mut new = DatabaseResource::new("team-a", "new", "a");
+    for attempt in ["the first attempt", "the attempt after a crash"] {
+        assert!(create_closed_database(&session, &new.spec).await.unwrap(), "{attempt}");
+        assert_eq!(one.login("b", "new", None).await, Err("55000".to_owned()), "{attempt}");
+    }
+    follow_catalogs(&one, &session).await;
+    // The resource is replaced before its database has opened.
+    new.spec.claim.uid = "successor".to_owned();
+    new.edit(&one).await.unwrap();
+    assert_eq!(one.login("b", "new", None).await, Err(REJECTED.to_owned()));
+    one.login("a", "new", None).await.unwrap();
+    assert!(!create_closed_database(&session, &new.spec).await.unwrap());
 });
 
 each_major!(a_team_enters_where_it_owns_or_is_granted_something_and_leaves_with_the_right, async |lab| {
