@@ -57,6 +57,7 @@ pub(super) async fn reuse_files(layout: &Layout) -> anyhow::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::fixtures::settings;
     use crate::samples::{assert_kept, on_volumes, text};
 
     #[test]
@@ -64,5 +65,24 @@ mod tests {
         for sample in on_volumes(|volume| note_file(&Layout::new(volume)).path().to_owned()) {
             assert_kept::<Replayed>(&sample, &text(&sample));
         }
+    }
+
+    async fn resumes_after(choice: Value) -> bool {
+        let volume = tempfile::tempdir().unwrap();
+        let layout = Layout::new(volume.path());
+        tokio::fs::create_dir_all(layout.state_directory()).await.unwrap();
+        tokio::fs::create_dir_all(layout.data().join("global")).await.unwrap();
+        for file in ["PG_VERSION", "global/pg_control"] {
+            tokio::fs::write(layout.data().join(file), "17").await.unwrap();
+        }
+        let note =
+            serde_json::json!({"choice": choice, "restored": {"lsn": "0/1"}, "from": {"clusterUid": "u"}});
+        note_file(&layout).write(serde_json::from_value(note).unwrap()).await.unwrap();
+        resumes(&layout, &settings("")).await.unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_the_libraries_that_may_have_rebuilt_indexes_go_on_with_the_verification() {
+        assert!(!resumes_after(choice_of_data(&settings(""))).await, "the libraries are not known");
     }
 }
