@@ -7,7 +7,7 @@
 
 mod extensions;
 pub(crate) mod monitor;
-mod platform;
+pub(super) mod platform;
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -200,7 +200,7 @@ async fn copy_and_replay(
     };
     let restored =
         Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored };
-    Ok(Some(Replayed { choice: choice_of_data(wanted), restored, from }))
+    Ok(Some(Replayed { choice: kept_work::choice_here(wanted), restored, from }))
 }
 
 /// Opens the directory, and those from before takeovers if it has no backup for this restore.

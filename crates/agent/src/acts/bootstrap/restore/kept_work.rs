@@ -1,7 +1,7 @@
 //! Keeps what an interrupted restore has done.
 //!
 //! Its files are always reused, so that only changed ones are downloaded again. If it was interrupted during its
-//! verification, the replay is not repeated either.
+//! verification, the replay is not repeated either, unless the image has other libraries now.
 
 use api::{MemberSettings, Restored};
 use backup::RestoredFrom;
@@ -9,18 +9,25 @@ use postgres::Layout;
 use postgres::files::durable_file::DurableFile;
 use postgres::files::off_thread;
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::choice_of_data;
+use crate::acts::collations::platform;
 
 /// The result of a replay whose data directory awaits its verification.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Replayed {
-    /// The [`choice_of_data`] that was restored.
+    /// The [`choice_here`] that was restored.
     pub(super) choice: Value,
     pub(super) restored: Restored,
     pub(super) from: RestoredFrom,
+}
+
+/// The [`choice_of_data`] with this image's libraries. An interrupted rebuild leaves indexes in their order, while the
+/// catalog still has the original's versions. So the original's image would take those indexes for its own.
+pub(super) fn choice_here(wanted: &MemberSettings) -> Value {
+    json!({"data": choice_of_data(wanted), "platform": platform::name()})
 }
 
 pub(super) fn note_file(layout: &Layout) -> DurableFile<Replayed> {
@@ -35,7 +42,7 @@ pub(in crate::acts::bootstrap) async fn resumes(
     // A note that cannot be read costs only time.
     let note = note_file(layout).read().await.ok().flatten();
     let has_data = layout.finds_data().await;
-    if has_data && note.is_some_and(|note| note.choice == choice_of_data(wanted)) {
+    if has_data && note.is_some_and(|note| note.choice == choice_here(wanted)) {
         return Ok(true);
     }
     note_file(layout).delete().await?;
@@ -75,8 +82,7 @@ mod tests {
         for file in ["PG_VERSION", "global/pg_control"] {
             tokio::fs::write(layout.data().join(file), "17").await.unwrap();
         }
-        let note =
-            serde_json::json!({"choice": choice, "restored": {"lsn": "0/1"}, "from": {"clusterUid": "u"}});
+        let note = json!({"choice": choice, "restored": {"lsn": "0/1"}, "from": {"clusterUid": "u"}});
         note_file(&layout).write(serde_json::from_value(note).unwrap()).await.unwrap();
         resumes(&layout, &settings("")).await.unwrap()
     }
@@ -84,5 +90,9 @@ mod tests {
     #[tokio::test]
     async fn only_the_libraries_that_may_have_rebuilt_indexes_go_on_with_the_verification() {
         assert!(!resumes_after(choice_of_data(&settings(""))).await, "the libraries are not known");
+        let mut choice = choice_here(&settings(""));
+        assert!(resumes_after(choice.clone()).await);
+        choice["platform"] = json!("other-libraries-1");
+        assert!(!resumes_after(choice).await);
     }
 }
