@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use api::{PostgresBackup, PostgresCluster, PostgresRole, databases::WantedObjects, names};
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Patch, PatchParams};
 use kube::{Client, ResourceExt as _};
 use kubernetes::{Guarded, Object, client::for_watches, events::EventRecorder};
-use operator::{backups::BackupsContext, databases::DatabasesContext, runner::run_controller};
+use operator::{
+    backups::BackupsContext, build::secrets::text, databases::DatabasesContext, runner::run_controller,
+};
+use pki::{Authority, Leaf};
 use serde_json::{Value, json};
 
 use crate::fixtures::{cluster_without_agents, minimal_spec};
 use crate::operator_process::{TestOperator, context, defaults};
 use crate::wait;
-use crate::world::{IDENTITY, OperatorWorld, operator_config};
+use crate::world::{IDENTITY, OperatorWorld, SECRET, operator_config};
 
 /// Creates or replaces the object's spec. The tests' usual helpers cannot read the answer.
 async fn apply<K: Object>(world: &OperatorWorld, name: &str, spec: Value) {
@@ -39,6 +43,23 @@ async fn wait_for<K: Object>(world: &OperatorWorld, name: &str, (type_, status):
             it["type"] == type_ && it["status"] == status && it["message"].as_str().unwrap().contains(words)
         };
         if found["conditions"].as_array().into_iter().flatten().any(fits) { Ok(()) } else { Err(found) }
+    })
+    .await;
+}
+
+/// Stores a server certificate that is about to expire, and waits for its renewal.
+async fn expect_renewal(world: &OperatorWorld, cluster: &str) {
+    let (secrets, server) = (world.api::<Secret>(), names::server_secret(cluster));
+    let ca = secrets.get(&names::ca_secret(cluster)).await.unwrap();
+    let authority =
+        Authority::from_pem(&text(&ca, "ca.crt").unwrap(), &text(&ca, "ca.key").unwrap()).unwrap();
+    let then = Timestamp::now() - SignedDuration::from_hours(24 * 89);
+    let old = authority.issue(&Leaf::server(vec!["old.example.test".to_owned()]), then).unwrap();
+    let data = json!({"tls.crt": old.certificate_pem(), "tls.key": old.key_pem()});
+    world.merge(&SECRET, &server, &json!({"stringData": data})).await;
+    wait::until("the renewal", async || {
+        let pem = text(&secrets.get(&server).await.unwrap(), "tls.crt").unwrap();
+        if pki::needs_renewal(&pem, Timestamp::now()) { Err("the old certificate") } else { Ok(()) }
     })
     .await;
 }
@@ -93,6 +114,7 @@ async fn an_unreadable_object_is_refused_alone_and_can_be_corrected_or_deleted()
     // Now it arrives by the watch, and has objects to delete.
     apply::<PostgresCluster>(&world, "deep", too_deep()).await;
     wait_for::<PostgresCluster>(&world, "deep", is_refused, refusal).await;
+    expect_renewal(&world, "deep").await;
     let clusters = world.api::<Guarded<PostgresCluster>>();
     // kube parses the answer to a deletion as a whole, and cannot read this one.
     let deleted = clusters.delete("deep", &kube::api::DeleteParams::default()).await.map(drop);
