@@ -190,7 +190,7 @@ async fn reconcile_in_slot(object: &Root, context: &ReconcileContext) -> Result<
     result
 }
 
-/// Certificates must not expire because some other object cannot be read.
+/// Certificates must not expire because the cluster or some other object cannot be read.
 async fn renew_after_failure(cluster: &PostgresCluster, context: &ReconcileContext) {
     let mut certificates = None;
     let renewal = renew_certificates(context.calls(), cluster, jiff::Timestamp::now(), &mut certificates);
@@ -225,7 +225,7 @@ impl Reconciler for ReconcileContext {
 
     fn retry_after(error: &Error) -> Retry {
         match error {
-            Error::Unreadable(_) => Retry::OnChange,
+            Error::Unreadable(_) => Retry::Rarely,
             _ if error.is_conflict() => Retry::Soon,
             _ => Retry::WithBackoff,
         }

@@ -27,6 +27,7 @@ use backoff::{Backoff, WatchBackoff};
 /// keep every reconciliation from reaching its last steps.
 const RECONCILE_TIMEOUT: Duration = Duration::from_secs(120);
 const CONFLICT_PAUSE: Duration = Duration::from_secs(1);
+const RARE_PAUSE: Duration = Duration::from_mins(10);
 
 /// What differs between the controllers. Each of them queues its work by cluster.
 pub trait Reconciler: Send + Sync + 'static {
@@ -58,8 +59,8 @@ pub enum Retry {
     WithBackoff,
     /// A write lost a race with another writer, so a quick retry is likely to succeed.
     Soon,
-    /// Retrying is useless until the object changes.
-    OnChange,
+    /// Only a change of the object ends the failure, but some duties are done despite it.
+    Rarely,
 }
 
 /// Runs one controller in `namespace` (in all namespaces if `None`) until `stopped` completes and the running
@@ -114,9 +115,9 @@ impl<R: Reconciler> Runner<R> {
                 tracing::debug!(namespace, cluster, error, "another writer was faster; reconciling again");
                 Action::requeue(CONFLICT_PAUSE)
             }
-            Retry::OnChange => {
+            Retry::Rarely => {
                 tracing::warn!(namespace, cluster, error, "reconciliation failed; correct the object");
-                Action::await_change()
+                Action::requeue(RARE_PAUSE)
             }
         }
     }

@@ -1,7 +1,8 @@
 //! Lets an *outline* take the place of a custom resource that cannot be parsed.
 //!
 //! An outline has the object's metadata and its readable fields. That suffices to refuse the object in its status,
-//! to keep its names taken, and to delete it. Nothing else may be done with it, so ask [`refusal`] first.
+//! to keep its names taken, to renew a cluster's certificates, and to delete it. Nothing else may be done with it, so
+//! ask [`refusal`] first.
 
 use std::borrow::Cow;
 
@@ -56,7 +57,7 @@ pub(crate) async fn list<K: CustomResource>(calls: &Calls, namespace: &str) -> R
 pub(crate) fn refusal(metadata: &ObjectMeta) -> Option<String> {
     let reason = metadata.annotations.as_ref()?.get(MARK)?;
     Some(format!(
-        "{reason}; the operator cannot read this object, and does nothing for it until you correct that field or \
+        "{reason}; the operator cannot read this object, and applies none of it until you correct that field or \
          delete the object"
     ))
 }

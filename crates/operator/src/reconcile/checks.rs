@@ -68,7 +68,8 @@ pub(super) async fn check_deletion(
     Ok(Some(Action::requeue(Duration::ZERO)))
 }
 
-/// All that happens to a cluster that cannot be parsed: it is refused in its status, or its deletion goes on.
+/// All that happens to a cluster that cannot be parsed: its certificates are renewed and it is refused in its status,
+/// or its deletion goes on.
 pub(super) async fn refuse_unreadable(
     object: Box<kubernetes::Unreadable>,
     context: &ReconcileContext,
@@ -79,6 +80,7 @@ pub(super) async fn refuse_unreadable(
     if outline.metadata.deletion_timestamp.is_some() {
         return Ok(check_deletion(&outline, context).await?.unwrap_or_else(Action::await_change));
     }
+    Box::pin(super::renew_after_failure(&outline, context)).await;
     let why = unreadable::refusal(&outline.metadata).unwrap_or_default();
     Box::pin(report_unreadable(context.calls(), &outline, &why)).await.map_err(Error::Status)?;
     Err(error)

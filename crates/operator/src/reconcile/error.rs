@@ -6,7 +6,7 @@ use crate::{apply::ApplyError, runner::TimedOut};
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
-    /// The PostgresCluster cannot be deserialized. Retrying is useless until the object changes.
+    /// The PostgresCluster cannot be deserialized. Only a change of the object ends this.
     #[error("the object cannot be read: {0}")]
     Unreadable(String),
     #[error("cannot read the cluster's objects")]

@@ -60,7 +60,7 @@ impl Reconciler for TestReconciler {
                 }
                 ("hangs-once", 1) => std::future::pending().await,
                 ("conflicts-once", 1) => return Err(TestError::Planned(Retry::Soon)),
-                ("unreadable", _) => return Err(TestError::Planned(Retry::OnChange)),
+                ("unreadable", _) => return Err(TestError::Planned(Retry::Rarely)),
                 _ => {}
             }
             Ok(Action::await_change())
