@@ -131,6 +131,15 @@ pub(crate) struct FoundClusters {
     pub(crate) unreadable: Vec<String>,
 }
 
+/// Warns of the objects that cannot be read, and returns the others.
+pub(crate) fn keep_readable<K: kube::Resource<DynamicType = ()>>(objects: Vec<Guarded<K>>) -> Vec<K> {
+    let (readable, unreadable) = separate_unreadable(objects);
+    for why in &unreadable {
+        terminal::warn(why);
+    }
+    readable
+}
+
 /// Returns the readable objects, and what is wrong with each of the others.
 fn separate_unreadable<K: kube::Resource<DynamicType = ()>>(
     objects: Vec<Guarded<K>>,
@@ -209,11 +218,7 @@ impl Cluster {
         right: Right,
     ) -> Result<Vec<K>, CallError> {
         let all = right.call(self.api::<Guarded<K>>().list(&ListParams::default())).await?;
-        let (readable, unreadable) = separate_unreadable(all.items);
-        for why in &unreadable {
-            terminal::warn(why);
-        }
-        Ok(readable)
+        Ok(keep_readable(all.items))
     }
 
     pub(crate) fn beside(&self, object: PostgresCluster) -> Self {

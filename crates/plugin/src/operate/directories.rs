@@ -7,8 +7,9 @@ use api::backups::BackupPhase;
 use api::{PostgresBackup, PostgresCluster, RepositoryStatus};
 use jiff::Timestamp;
 use kube::api::ListParams;
-use kubernetes::CheckedApi;
+use kubernetes::{CheckedApi, Guarded};
 
+use crate::connection::keep_readable;
 use crate::rights::{CallError, Right};
 
 /// Where a complete backup is.
@@ -20,10 +21,11 @@ pub(super) struct BackupLocation {
 }
 
 pub(super) async fn list_backups(
-    api: &CheckedApi<PostgresBackup>,
+    api: &CheckedApi<Guarded<PostgresBackup>>,
     cluster: &str,
 ) -> Result<Vec<PostgresBackup>, CallError> {
-    let mut backups = Right("list postgresbackups").call(api.list(&ListParams::default())).await?.items;
+    let all = Right("list postgresbackups").call(api.list(&ListParams::default())).await?;
+    let mut backups = keep_readable(all.items);
     backups.retain(|backup| backup.spec.cluster.name == cluster);
     Ok(backups)
 }

@@ -13,6 +13,7 @@ use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::{Service, ServiceAccount};
 use kube::api::{ListParams, Patch, PatchParams};
 use kube::{Resource, ResourceExt as _};
+use kubernetes::Guarded;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 
@@ -33,7 +34,7 @@ pub(super) async fn release_all(
     let backups = [Right("list postgresbackups"), Right("patch postgresbackups")];
     Ok(release::<Service>(place, cluster, services, &[], params).await?
         | release::<ServiceAccount>(place, cluster, accounts, &[], params).await?
-        | release::<PostgresBackup>(place, cluster, backups, &labels::FOR_ARGO_CD, params).await?)
+        | release::<Guarded<PostgresBackup>>(place, cluster, backups, &labels::FOR_ARGO_CD, params).await?)
 }
 
 async fn release<K>(
