@@ -135,4 +135,19 @@ mod tests {
         let why = ensure_savable(&running(4)).unwrap_err().to_string();
         assert!(why.contains("too old"), "{why}");
     }
+
+    #[test]
+    fn a_cluster_that_accepts_writes_can_be_saved_although_it_is_not_ready() {
+        for (reason, is_savable) in
+            [("RestoreSkipped", true), ("ImportIncomplete", true), ("NoLeader", false)]
+        {
+            let cluster = stopped(|it| {
+                it["spec"]["instances"] = json!(1);
+                it["status"]["conditions"] = json!([
+                    {"type": "Ready", "status": "False", "reason": reason, "message": "", "lastTransitionTime": NOON},
+                ]);
+            });
+            assert_eq!(ensure_savable(&cluster).is_ok(), is_savable, "{reason}");
+        }
+    }
 }
