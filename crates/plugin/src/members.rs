@@ -1,5 +1,6 @@
 //! Reads members, pods and conditions out of objects, without any call.
 
+use api::conditions::{reasons, types};
 use api::names::{self, labels};
 use api::{MemberStatus, PoolRole, PostgresCluster};
 use k8s_openapi::api::core::v1::Pod;
@@ -46,6 +47,13 @@ pub(crate) fn condition<'a>(cluster: &'a PostgresCluster, type_: &str) -> Option
 
 pub(crate) fn has_status(cluster: &PostgresCluster, type_: &str, status: &str) -> bool {
     condition(cluster, type_).is_some_and(|it| it.status == status)
+}
+
+/// Clients can also write while `Ready` only objects to the data. Those reasons never go away by themselves.
+pub(crate) fn accepts_writes(cluster: &PostgresCluster) -> bool {
+    let other_data = [reasons::RESTORE_SKIPPED, reasons::IMPORT_INCOMPLETE];
+    condition(cluster, types::READY)
+        .is_some_and(|it| it.status == "True" || other_data.contains(&it.reason.as_str()))
 }
 
 /// Whether the cluster has no data yet, and is to import it.

@@ -134,15 +134,10 @@ pub(super) fn new_leader(cluster: &PostgresCluster, old_epoch: u64) -> Progress 
 }
 
 fn when_ready(cluster: &PostgresCluster, text: String) -> Progress {
-    use api::conditions::reasons::{IMPORT_INCOMPLETE, RESTORE_SKIPPED};
-    match members::condition(cluster, types::READY) {
-        // These reasons never go away by themselves, and clients can write.
-        Some(it)
-            if it.status == "True" || [RESTORE_SKIPPED, IMPORT_INCOMPLETE].contains(&it.reason.as_str()) =>
-        {
-            Progress::Done(text)
-        }
-        _ => Progress::of_condition(cluster, types::READY),
+    if members::accepts_writes(cluster) {
+        Progress::Done(text)
+    } else {
+        Progress::of_condition(cluster, types::READY)
     }
 }
 

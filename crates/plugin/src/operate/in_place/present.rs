@@ -1,7 +1,7 @@
 //! Judges whether the backups can bring back the data that a cluster has now, and for how long that is known.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::conditions::{reasons, types};
+use api::conditions::types;
 use api::{BackupStatus, Capability, PostgresCluster, RepositoryStatus, Restore};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -27,9 +27,8 @@ fn is_whole(repository: &RepositoryStatus) -> bool {
 pub(super) fn ensure_savable(cluster: &PostgresCluster) -> Result<()> {
     let name = cluster.name_any();
     ensure_running(cluster)?;
-    let ready = members::condition(cluster, types::READY);
-    if !ready.is_some_and(|it| it.status == "True" || it.reason == reasons::RESTORE_SKIPPED) {
-        let why = ready.map_or("it has no status", |it| &it.message);
+    if !members::accepts_writes(cluster) {
+        let why = members::condition(cluster, types::READY).map_or("it has no status", |it| &it.message);
         bail!(
             "{name} accepts no writes ({why}), so it cannot archive its present data; repair it, {OR_GIVE_UP}"
         );

@@ -20,7 +20,7 @@ pub(super) async fn advance(journal: &mut Journal, why: &str) -> Result<Progress
     let Some(cluster) = journal.place.cluster().await? else { return create(journal).await };
     if is_made_for(&cluster, journal) {
         // A cluster that was down or stopped does not become ready.
-        let is_back = members::has_status(&cluster, types::READY, "True")
+        let is_back = members::accepts_writes(&cluster)
             || (journal.state.allows_data_loss && members::is_observed(&cluster));
         if !is_back {
             return Ok(Progress::of_condition(&cluster, types::READY));
