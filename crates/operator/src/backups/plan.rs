@@ -347,6 +347,9 @@ mod tests {
         let mut restored = cluster(&json!({"backups": []}));
         assert_eq!(names(&make_plan(&restored, vec![shown.clone()]).outdated), ["shown"]);
         restored.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = "restored".into();
+        let mut without_repository = restored.clone();
+        without_repository.spec.backup.as_mut().unwrap().repositories[0].name = "other".into();
+        assert!(make_plan(&without_repository, vec![shown.clone()]).outdated.is_empty());
         let plan = make_plan(&restored, vec![shown]);
         let status = &plan.statuses[0].1;
         assert_eq!((plan.outdated.len(), status.phase), (0, Some(BackupPhase::Completed)));
