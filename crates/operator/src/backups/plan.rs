@@ -54,8 +54,10 @@ pub(super) fn make_plan(
         }
         let repository = find_repository(cluster, &object);
         let report = repository.as_ref().ok().and_then(|name| status?.repository(name));
+        // Nothing would show a backup from before a restore again when its repository returns to the spec.
+        let may_stay = repository.is_ok() || cluster.spec.site.is_none();
         let wanted = match &object.spec.existing {
-            Some(_) if repository.is_ok() && is_in_earlier_directory(cluster, &object) => {
+            Some(_) if may_stay && is_in_earlier_directory(cluster, &object) => {
                 status_from_earlier_directory(&object, status)
                     .or_else(|| object.status.clone())
                     .unwrap_or_default()
