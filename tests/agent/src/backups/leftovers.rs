@@ -152,23 +152,76 @@ pub(super) async fn stale_repository_is_not_complete(cluster: &BackedUpCluster) 
 }
 
 /// A renamed extension and a table stand in for `pg_cron`. The trigger fails like its own does without the library.
-pub(super) async fn copy_leaves_the_original_alone(cluster: &BackedUpCluster) -> anyhow::Result<()> {
-    const SET_UP: &str = "
-        CREATE SUBSCRIPTION feed CONNECTION 'host=/nowhere' PUBLICATION rows WITH (connect = false);
-        CREATE EXTENSION citext SCHEMA public;
-        UPDATE pg_extension SET extname = 'pg_cron' WHERE extname = 'citext';
-        CREATE SCHEMA cron;
-        CREATE TABLE cron.job AS SELECT a::bigint AS jobid, a <> 2 AS active FROM generate_series(1, 3) AS a;
-        CREATE FUNCTION cron.fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END';
-        CREATE TRIGGER fail AFTER UPDATE ON cron.job EXECUTE FUNCTION cron.fail()";
-    const ACTIVE: &str = "SELECT count(*)::text FROM cron.job WHERE active";
-    let run = async |sql| {
-        let session = Session::open_database(&cluster.member("pg-0").layout, "app", LONG_TIMEOUT).await?;
-        anyhow::Ok(session.batch("run the test's SQL", sql).await?)
+const JOBS_AND_SUBSCRIPTION: &str = "
+    CREATE SUBSCRIPTION feed CONNECTION 'host=/nowhere' PUBLICATION rows WITH (connect = false);
+    CREATE EXTENSION citext SCHEMA public;
+    UPDATE pg_extension SET extname = 'pg_cron' WHERE extname = 'citext';
+    CREATE SCHEMA cron;
+    CREATE TABLE cron.job AS SELECT a::bigint AS jobid, a <> 2 AS active FROM generate_series(1, 3) AS a;
+    CREATE FUNCTION cron.fail() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RAISE division_by_zero; END';
+    CREATE TRIGGER fail AFTER UPDATE ON cron.job EXECUTE FUNCTION cron.fail()";
+const ACTIVE: &str = "SELECT count(*)::text FROM cron.job WHERE active";
+
+async fn run(cluster: &BackedUpCluster, sql: &str) -> anyhow::Result<()> {
+    let session = Session::open_database(&cluster.member("pg-0").layout, "app", LONG_TIMEOUT).await?;
+    Ok(session.batch("run the test's SQL", sql).await?)
+}
+
+/// The test cannot move the cluster, so it makes the data and the directory name another namespace.
+pub(super) async fn copied_volumes_leave_the_original_alone(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    const HOME: &str =
+        "SELECT coalesce(shobj_description('matriarch_replication'::regrole, 'pg_authid'), '')";
+    const SLOTS: &str = "SELECT count(subslotname)::text FROM pg_subscription";
+    let expect = async |home: &str, expected: [&str; 2]| {
+        let found = [cluster.query("pg-0", SLOTS).await?, cluster.query("pg-0", ACTIVE).await?];
+        ensure!(found == expected, "{found:?} slots and jobs, with data from {home}");
+        anyhow::Ok(())
     };
+    cluster.start(2).await?;
+    run(cluster, JOBS_AND_SUBSCRIPTION).await?;
+    let home = cluster.query("pg-0", HOME).await?;
+    let note =
+        async |home: &str| run(cluster, &format!("COMMENT ON ROLE matriarch_replication IS '{home}'")).await;
+    let lead_again = async || {
+        cluster.switch_over("pg-0", "pg-1").await?;
+        cluster.switch_over("pg-1", "pg-0").await?;
+        cluster.archive_all("pg-0").await.map(drop)
+    };
+
+    // Another site has another identity.
+    let of_site = home.replace("shop", "old").replace(CLUSTER_UID, "site");
+    note(&of_site).await?;
+    lead_again().await?;
+    expect(&of_site, ["1", "2"]).await?;
+
+    let of_original = home.replace("shop", "old");
+    note(&of_original).await?;
+    lead_again().await?;
+    expect(&of_original, ["0", "0"]).await?;
+
+    // What the copy's user turns on stays on.
+    run(cluster, "ALTER SUBSCRIPTION feed SET (slot_name = 'own')").await?;
+    lead_again().await?;
+    expect(&home, ["1", "0"]).await?;
+
+    cluster.kill_all();
+    let name = cluster.store.find(PREFIX, "cluster.json").map_err(anyhow::Error::msg)?;
+    fs::write(name, json!({"format": 1, "namespace": "old", "cluster": "pg"}).to_string())?;
+    let files = cluster.store.files(PREFIX);
+    for member in ["pg-0", "pg-1"] {
+        cluster.member(member).start();
+    }
+    cluster.wait_for_problem("old/pg").await?;
+    cluster.use_prefix("second");
+    cluster.wait_for_backups(1).await?;
+    ensure!(cluster.store.files(PREFIX) == files, "the original's directory was changed");
+    Ok(())
+}
+
+pub(super) async fn copy_leaves_the_original_alone(cluster: &BackedUpCluster) -> anyhow::Result<()> {
     let it = Recreated::prepare(cluster).await?;
     it.live("0").await?;
-    run(SET_UP).await?;
+    run(cluster, JOBS_AND_SUBSCRIPTION).await?;
     cluster.archive_all("pg-0").await?;
 
     it.lose("recovered")?;
@@ -180,13 +233,13 @@ pub(super) async fn copy_leaves_the_original_alone(cluster: &BackedUpCluster) ->
     it.live("0,1,2").await?;
     let restored = &cluster.status()["restored"];
     let (active, reported) = (cluster.query("pg-0", ACTIVE).await?, &restored["deactivatedCronJobs"]);
-    let is_enabled = run("ALTER SUBSCRIPTION feed ENABLE").await.is_ok();
+    let is_enabled = run(cluster, "ALTER SUBSCRIPTION feed ENABLE").await.is_ok();
     ensure!(
         (active.as_str(), reported, is_enabled) == ("0", &json!([1, 3]), false),
         "{active} jobs are active, and {reported} reported; the subscription can be enabled: {is_enabled}"
     );
     // This would fail if it connected to the publisher to drop the slot.
-    run("DROP SUBSCRIPTION feed").await?;
+    run(cluster, "DROP SUBSCRIPTION feed").await?;
     ensure!(cluster.member("pg-0").log(true).contains(r#""slots":"feed""#), "the slot is not named");
 
     // The copy has taken the place of its original.
