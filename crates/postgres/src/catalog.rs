@@ -4,6 +4,7 @@ pub mod collations;
 pub mod cron_jobs;
 pub mod databases;
 pub mod first_system;
+pub mod home;
 pub mod modules;
 pub mod passwords;
 pub mod roles;

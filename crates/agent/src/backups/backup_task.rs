@@ -104,6 +104,7 @@ async fn run_backup_step(
     replaced_at: &mut Option<Instant>,
 ) -> anyhow::Result<Duration> {
     let (mut info, wal) = (repository.info().await?, OwnWal::load(&context.server, timeline).await?);
+    directory_name::read_own(context, &destination.repository, &repository).await?;
     let archived = ownership::check(context, destination, &repository, &info, &wal).await?;
     let noted = gaps::note_closed(&context.archiving, destination, &repository, (&mut info, &wal)).await;
     let closed = noted.as_ref().ok().cloned().flatten();

@@ -8,7 +8,7 @@ use std::io::ErrorKind;
 use std::path::Path;
 
 use anyhow::Context as _;
-use api::MemberSettings;
+use api::{MemberSettings, Repository};
 use backup::{DirectoryName, PgBackRest, RestoredFrom};
 use ha::{BackupDirectory, Record};
 use postgres::files::off_thread;
@@ -60,11 +60,35 @@ pub(crate) async fn note_source(
 
 /// Call this before anything else is written to the directory, so that no crash leaves it without a name. An
 /// existing name stays, because this cluster may be a copy that has no right to the directory (B1).
-pub(super) async fn write_if_missing(context: &BackupContext, repository: &PgBackRest) -> anyhow::Result<()> {
-    if repository.read_name().await?.is_none() {
+pub(super) async fn write_if_missing(
+    context: &BackupContext,
+    spec: &Repository,
+    repository: &PgBackRest,
+) -> anyhow::Result<()> {
+    if read_own(context, spec, repository).await?.is_none() {
         renew(context, repository).await?;
     }
     Ok(())
+}
+
+/// Reads the directory's name. Fails if that shows this cluster to be a copy of the volumes in another namespace (B1).
+pub(super) async fn read_own(
+    context: &BackupContext,
+    spec: &Repository,
+    repository: &PgBackRest,
+) -> anyhow::Result<Option<DirectoryName>> {
+    let Some(name) = repository.read_name().await? else { return Ok(None) };
+    // A backup volume is copied together with its namespace, so the copy has one of its own.
+    let is_shared = spec.store().is_some_and(|store| store.access().is_some());
+    anyhow::ensure!(
+        !is_shared || name.namespace == context.config.namespace,
+        "this cluster's directory belongs to {}/{}, which may still run: the volumes here were copied or moved from \
+         that namespace. Nothing is archived, backed up or removed there. Set another prefix for this repository in \
+         spec.backup, and this cluster begins a directory of its own with a full backup",
+        name.namespace,
+        name.cluster
+    );
+    Ok(Some(name))
 }
 
 fn link_to_partner(context: &BackupContext) -> Option<RestoredFrom> {
@@ -88,7 +112,7 @@ fn link_to_partner(context: &BackupContext) -> Option<RestoredFrom> {
 }
 
 /// Writes the name again for the backup that begins. A lifecycle rule that removes files by age then keeps it
-/// as long as the backup, and a cluster whose volumes have moved to another namespace gets its new name.
+/// as long as the backup, and a backup volume that has moved to another namespace gets its new name.
 pub(super) async fn renew(context: &BackupContext, repository: &PgBackRest) -> anyhow::Result<()> {
     let (cluster, path) =
         (context.cluster_config.settings()?.cluster.clone(), context.server.layout.data().join(NOTE_FILE));

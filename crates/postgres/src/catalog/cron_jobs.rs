@@ -16,15 +16,16 @@ pub enum CronJobsError {
     Sql(#[from] SqlError),
 }
 
-/// Returns the IDs of the jobs that were active. Call this while no background worker runs, because `pg_cron` does
-/// not notice the change.
+/// Returns the IDs of the jobs that were active.
 pub async fn deactivate_all(layout: &Layout) -> Result<Vec<i64>, CronJobsError> {
     const WHAT: &str = "deactivate the jobs of pg_cron";
     const DATABASES: &str =
         "SELECT ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn AND datconnlimit <> -2)";
     const IS_INSTALLED: &str = "SELECT EXISTS (SELECT FROM pg_extension WHERE extname = 'pg_cron')";
-    // The table's trigger fails unless the library is preloaded.
-    const SKIP_TRIGGERS: &str = "SET session_replication_role = replica";
+    // The table's trigger tells a running launcher of the change. It fails unless the library is preloaded.
+    const SKIP_TRIGGERS: &str = "
+        SELECT set_config('session_replication_role', 'replica', false)
+         WHERE NOT EXISTS (SELECT FROM pg_settings WHERE name = 'cron.database_name')";
     const DEACTIVATE: &str = "
         WITH stopped AS (UPDATE cron.job SET active = false WHERE active RETURNING jobid)
         SELECT ARRAY(TABLE stopped ORDER BY 1)";

@@ -23,12 +23,15 @@ pub(super) async fn history_is_renewed(cluster: &BackedUpCluster) -> anyhow::Res
         ensure!(fs::metadata(find(name)?)?.modified()? > before, "the backup has not renewed {name}");
     }
     fs::remove_file(find("00000002.history")?)?;
-    // The cluster's volumes have come from another namespace.
-    fs::write(find("cluster.json")?, json!({"format": 1, "namespace": "old", "cluster": "pg"}).to_string())?;
+    // The directory was begun under another name.
+    fs::write(
+        find("cluster.json")?,
+        json!({"format": 1, "namespace": "shop", "cluster": "old"}).to_string(),
+    )?;
     cluster.request_backup("third", "incremental");
     cluster.wait_for_backups(3).await?;
     let name: Value = serde_json::from_slice(&fs::read(find("cluster.json")?)?)?;
-    ensure!(name["namespace"] == "shop" && name["formerOwners"] == json!(["old/pg"]), "{name}");
+    ensure!(name["cluster"] == "pg" && name["formerOwners"] == json!(["shop/old"]), "{name}");
     find("00000002.history").map(drop)
 }
 

@@ -46,6 +46,7 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         let led = leader.clone();
         context.promise.update(move |promise| promise.led = Some(led)).await?;
     }
+    Box::pin(super::copied_volumes::prepare_opening(context)).await?;
     Box::pin(crate::acts::site::prepare_opening(context, record)).await?;
     Box::pin(super::logical_slots::prepare_opening(context, record)).await?;
     postgres::files::tablespaces::refuse(&context.server.layout).await?;

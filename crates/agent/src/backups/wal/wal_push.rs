@@ -213,7 +213,7 @@ impl<'a> Pusher<'a> {
     async fn connect(&mut self, wal: &OwnWal) -> anyhow::Result<PgBackRest> {
         let Self { context, destination, .. } = *self;
         let repository = self.open().await?;
-        directory_name::write_if_missing(context, &repository).await?;
+        directory_name::write_if_missing(context, &destination.repository, &repository).await?;
         repository.create_stanza().await?;
         let info = repository.info().await?;
         let archived = ownership::check(context, destination, &repository, &info, wal).await?;
