@@ -87,7 +87,7 @@ impl<'a> Recreated<'a> {
         self.cluster.store.path(PREFIX).with_file_name(uid)
     }
 
-    fn name_file(&self, uid: &str) -> PathBuf {
+    pub(super) fn name_file(&self, uid: &str) -> PathBuf {
         let major = self.cluster.settings().version;
         self.directory(uid).join(format!("name/archive/postgres/{major}-1/cluster.json"))
     }

@@ -228,7 +228,22 @@ pub(super) async fn copy_leaves_the_original_alone(cluster: &BackedUpCluster) ->
     it.live("0,1").await?;
     ensure!(cluster.query("pg-0", ACTIVE).await? == "2", "a recovery has lost its jobs");
 
+    it.lose("by-hand")?;
+    use_restore(cluster, &json!({"clusterUid": "recovered"}));
+    it.live("0,1,2").await?;
+    ensure!(cluster.query("pg-0", ACTIVE).await? == "2", "a recovery by clusterUid has lost its jobs");
+
+    it.lose("of-another")?;
+    let name = json!({"format": 1, "namespace": "production", "cluster": "pg"});
+    fs::write(it.name_file("by-hand"), name.to_string())?;
+    use_restore(cluster, &json!({"clusterUid": "by-hand"}));
+    it.live("0,1,2,3").await?;
+    ensure!(cluster.query("pg-0", ACTIVE).await? == "0", "a copy by clusterUid runs the original's jobs");
+
     it.lose("copy")?;
+    for uid in ["by-hand", "of-another"] {
+        fs::remove_dir_all(it.directory(uid))?;
+    }
     use_restore(cluster, &json!({"cluster": "old", "clusterUid": "recovered"}));
     it.live("0,1,2").await?;
     let restored = &cluster.status()["restored"];
