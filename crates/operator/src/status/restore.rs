@@ -114,8 +114,8 @@ fn describe_cron_jobs(restored: &Restored) -> Option<String> {
     let jobs: Vec<_> = restored.deactivated_cron_jobs.iter().map(i64::to_string).collect();
     (!jobs.is_empty()).then(|| {
         format!(
-            "these jobs of pg_cron were deactivated, because the original runs them: {}; to run one here, \
-             call cron.alter_job(ID, active := true)",
+            "these jobs of pg_cron were deactivated, because the original may run them: {}; to run one \
+             here, call cron.alter_job(ID, active := true)",
             jobs.join(", ")
         )
     })

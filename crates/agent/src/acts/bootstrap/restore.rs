@@ -13,6 +13,7 @@ mod plan;
 mod recovery;
 mod room;
 mod selection;
+mod successor;
 mod timelines;
 mod verification;
 mod wal_fetch;
@@ -185,8 +186,8 @@ async fn copy_and_replay(
     restored.unusable_databases = unusable.take(Restored::MAX_UNUSABLE_DATABASES).collect();
     ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
     restored.missing_modules = Box::pin(fit::find_missing_modules(&context.server.layout, restore)).await?;
-    if restore.cluster.is_some() {
-        // The original exists, so its jobs would run twice, also against other servers.
+    if !Box::pin(successor::is_successor(wanted, restore, selected.repository, &source)).await {
+        // The original may exist, so its jobs would run twice, also against other servers.
         restored.deactivated_cron_jobs = Box::pin(cron_jobs::deactivate_all(&context.server.layout)).await?;
         restored.deactivated_cron_jobs.truncate(Restored::MAX_DEACTIVATED_CRON_JOBS);
     }
