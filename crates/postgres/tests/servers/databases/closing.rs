@@ -2,6 +2,8 @@
 
 use postgres::catalog::databases::{AccessSurvey, ListedRoles, close_deleted_roles, close_restored_roles};
 use postgres::failover::gate;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
 
 use super::resources::{edit_role, make_role, new_role, trusting};
 use super::tenants::{IDENTITY, with_password};
@@ -149,6 +151,42 @@ each_major!(a_leavers_password_does_not_return_with_a_new_resource, async |lab| 
     }
     assert_eq!(one.login("leaver", "postgres", Some("first")).await, Err("28P01".to_owned()));
     one.login("adopted", "postgres", Some("by SQL")).await.unwrap();
+});
+
+/// Begins a login, and stops at the server's challenge. The server has read the role's password by then.
+async fn begin_login(member: &PgMember, role: &str) -> TcpStream {
+    let mut stream = TcpStream::connect(("127.0.0.1", member.layout.port())).await.unwrap();
+    let mut startup = bytes::BytesMut::new();
+    let parameters = [("user", role), ("database", "postgres")];
+    postgres_protocol::message::frontend::startup_message(parameters, &mut startup).unwrap();
+    stream.write_all(&startup).await.unwrap();
+    assert_eq!(stream.read_u8().await.unwrap(), b'R');
+    stream
+}
+
+each_major!(a_login_with_a_former_password_does_not_outlast_the_opening, async |lab| {
+    let one = alone(&lab).await;
+    let session = one.session().await;
+    edit_role(&session, &mut with_password(new_role("shop", "leaver"), "first")).await.unwrap();
+    assert_eq!(review(&session, IDENTITY, &[]).await, "");
+    let mut pending = begin_login(&one, "leaver").await;
+    edit_role(&session, &mut with_password(successor("shop", "leaver"), "second")).await.unwrap();
+    let ended = tokio::time::timeout(TIMEOUT, pending.read_to_end(&mut Vec::new())).await.is_ok();
+    assert!(ended, "the login can still succeed with the former password");
+    one.login("leaver", "postgres", Some("second")).await.unwrap();
+});
+
+each_major!(a_restore_with_a_damaged_registry_closes_every_role_of_a_user, async |lab| {
+    let one = alone(&lab).await;
+    let session = one.session().await;
+    make_role(&session, "shop", "managed").await;
+    session.sql("CREATE ROLE by_sql LOGIN; CREATE ROLE app LOGIN").await;
+    session.sql("COMMENT ON ROLE matriarch_resources IS 'ask the platform team'").await;
+    let own = "SELECT count(*) FROM pg_roles WHERE rolcanlogin AND rolname NOT IN ('managed', 'by_sql')";
+    let before: i64 = session.get(own).await;
+    close_restored_roles(&session, "app").await.unwrap();
+    assert_eq!(session.get::<String>(OPEN).await, "app");
+    assert_eq!(session.get::<i64>(own).await, before);
 });
 
 each_major!(a_removed_team_is_closed_while_another_namespace_is_unreadable, async |lab| {
