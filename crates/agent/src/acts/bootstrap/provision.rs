@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 use ha::Gate;
 use postgres::Session;
-use postgres::catalog::databases::{DatabasesError, close_restored_roles};
+use postgres::catalog::databases::close_restored_roles;
 use postgres::catalog::passwords::{Account, StoredPassword, apply};
 use postgres::catalog::roles::{Application, ensure_application, ensure_member_group};
 use postgres::failover::promote::flush_position;
@@ -66,11 +66,9 @@ pub(super) async fn adopt_imported_application(context: &Context) -> anyhow::Res
 pub(super) async fn shut_out_original_logins(context: &Context) -> anyhow::Result<()> {
     let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
     let settings = context.settings()?;
-    match close_restored_roles(&session, &settings.init.owner).await {
-        // Nobody can repair the registry in a backup, so it must not prevent the restore.
-        Err(error @ DatabasesError::DamagedRegistry) => tracing::warn!(%error, "no restored role is closed"),
-        closed => closed.context("the restored roles cannot be closed")?,
-    }
+    close_restored_roles(&session, &settings.init.owner)
+        .await
+        .context("the restored roles cannot be closed")?;
     // A failed request to the API server or a slow statement must not leave the original's passwords in force.
     for _ in 0..PASSWORD_RETRIES {
         if Box::pin(apply_secrets(context)).await.is_ok() {

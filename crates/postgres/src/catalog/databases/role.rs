@@ -5,6 +5,7 @@
 pub(super) mod attributes;
 pub(super) mod closing;
 mod memberships;
+mod pending_logins;
 pub(super) mod withdrawal;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,6 +22,7 @@ use crate::server::session::{Session, column};
 use attributes::{Attribute, note_denied, update_attributes};
 use closing::{Standing, has_former_password, reopen_restored_role};
 use memberships::{has_membership_options, remove_former_team, update_memberships};
+use pending_logins::wait_for_pending_logins;
 use withdrawal::withdraw_from_role;
 
 /// The attributes that reach beyond a role's own objects. Such a role gets no members, and no team takes it over.
@@ -98,7 +100,7 @@ pub async fn read_role_passwords(
 /// An edit is first tried as a whole, so that a role that swaps one group for another always has one of them. If
 /// that fails, the role still loses what the edit takes away, and logs in again after a restore in place.
 pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
-    let outcome = in_transaction(session, Box::pin(ensure_role_in_transaction(session, role))).await;
+    let outcome = Box::pin(apply_role(session, role)).await;
     if outcome.as_ref().is_err_and(DatabasesError::leaves_session_idle) {
         if let Err(error) = Box::pin(withdraw_from_role(session, role)).await {
             tracing::warn!(resource = role.claim.uid, %error, "cannot revoke the rights that an edit removes");
@@ -111,6 +113,25 @@ pub async fn ensure_role(session: &Session, role: &RoleSpec) -> Result<bool, Dat
         check_reserved_roles(session, None).await?;
     }
     Ok(may_not_work)
+}
+
+/// A role that is to open gets `LOGIN` last, for the reason in [`pending_logins`].
+async fn apply_role(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
+    if would_open(session, role).await? {
+        let closed = RoleSpec { login: false, ..role.clone() };
+        in_transaction(session, Box::pin(ensure_role_in_transaction(session, &closed))).await?;
+        wait_for_pending_logins(session).await?;
+    }
+    in_transaction(session, Box::pin(ensure_role_in_transaction(session, role))).await
+}
+
+/// Whether the resource gives `LOGIN` to an existing role. It leaves its own role alone if SQL has locked that.
+async fn would_open(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
+    let existing = ExistingRole::read(session, &role.name).await?;
+    let Some(existing) = existing.filter(|existing| role.login && !existing.login) else { return Ok(false) };
+    let registry = Registry::read(session).await?;
+    let recorded = registry.of(&role.claim.uid, ObjectKind::Role, &role.name);
+    Ok(recorded.is_none_or(|entry| entry.oid != Some(existing.oid) || entry.login != Some(true)))
 }
 
 async fn ensure_role_in_transaction(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {

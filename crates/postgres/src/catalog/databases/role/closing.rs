@@ -8,11 +8,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::given_wide_rights;
+use super::pending_logins::wait_for_pending_logins;
 use crate::catalog::databases::registry::{Registry, RegistryEntry};
 use crate::catalog::databases::{Claim, DatabasesError, ExistingRole, ObjectKind, RoleSpec, in_transaction};
 use crate::catalog::scram::Verifier;
 use crate::server::quoting::{quote_identifier, quote_literal};
+use crate::server::raw_text::RawText;
 use crate::server::session::{Session, column};
+use crate::settings::MEMBER_GROUP;
 
 /// Whether a role's login depends on a resource.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -214,24 +217,16 @@ pub(in crate::catalog::databases) async fn find_outdated_roles(
 /// Gives back the `LOGIN` that a restore in place has taken, although the rest of the role's resource cannot be
 /// applied. The role gets the resource's password, because that in the backup may have been replaced since.
 pub(super) async fn reopen_restored_role(session: &Session, role: &RoleSpec) -> Result<(), DatabasesError> {
+    if !in_transaction(session, prepare_reopening(session, role)).await? {
+        return Ok(());
+    }
+    wait_for_pending_logins(session).await?;
     in_transaction(session, async {
         let mut registry = Registry::read(session).await?;
         let uid = &role.claim.uid;
         let Some(mut entry) = registry.of(uid, ObjectKind::Role, &role.name).cloned() else { return Ok(()) };
-        let Some(existing) = ExistingRole::read(session, &role.name).await? else { return Ok(()) };
-        let is_closed = entry.standing == Some(Standing::Restored) && entry.login == Some(false);
-        if !is_closed || !role.login || existing.login || entry.oid != Some(existing.oid) {
-            return Ok(());
-        }
-        let name = quote_identifier(&role.name)?;
-        let lacks_password = existing.password.is_none() && role.password.is_some();
-        if lacks_password || has_former_password(&registry, uid, &role.name, &existing) {
-            let Some(password) = &role.password else { return Ok(()) };
-            let set = format!("ALTER ROLE {name} PASSWORD {}", quote_literal(password.verifier.as_str())?);
-            session.secret_batch("set the password of a role", &set).await?;
-            entry.password = Some(password.verifier.salt_text());
-        }
-        session.batch("open a restored role", &format!("ALTER ROLE {name} LOGIN")).await?;
+        let open = format!("ALTER ROLE {} LOGIN", quote_identifier(&role.name)?);
+        session.batch("open a restored role", &open).await?;
         entry.login = Some(true);
         entry.standing = role.claim.tenant.as_ref().map(|it| Standing::Applied(it.cluster_identity.clone()));
         registry.claim(session, uid, entry).await
@@ -239,12 +234,39 @@ pub(super) async fn reopen_restored_role(session: &Session, role: &RoleSpec) -> 
     .await
 }
 
+/// Returns whether the role may open, and replaces its former password if so. Call this in a transaction.
+async fn prepare_reopening(session: &Session, role: &RoleSpec) -> Result<bool, DatabasesError> {
+    let mut registry = Registry::read(session).await?;
+    let uid = &role.claim.uid;
+    let Some(mut entry) = registry.of(uid, ObjectKind::Role, &role.name).cloned() else { return Ok(false) };
+    let Some(existing) = ExistingRole::read(session, &role.name).await? else { return Ok(false) };
+    let is_closed = entry.standing == Some(Standing::Restored) && entry.login == Some(false);
+    if !is_closed || !role.login || existing.login || entry.oid != Some(existing.oid) {
+        return Ok(false);
+    }
+    let lacks_password = existing.password.is_none() && role.password.is_some();
+    if lacks_password || has_former_password(&registry, uid, &role.name, &existing) {
+        let Some(password) = &role.password else { return Ok(false) };
+        let (name, verifier) = (quote_identifier(&role.name)?, quote_literal(password.verifier.as_str())?);
+        session
+            .secret_batch("set the password of a role", &format!("ALTER ROLE {name} PASSWORD {verifier}"))
+            .await?;
+        entry.password = Some(password.verifier.salt_text());
+        registry.claim(session, uid, entry).await?;
+    }
+    Ok(true)
+}
+
 /// Closes every role of a resource that is not released. Call this before restored data admits a client.
 ///
 /// It releases `application`, whose password comes from the cluster's Secret, and which no resource may name.
 pub async fn close_restored_roles(session: &Session, application: &str) -> Result<(), DatabasesError> {
     in_transaction(session, async {
-        let mut registry = Registry::read(session).await?;
+        let mut registry = match Registry::read(session).await {
+            // Nobody can repair the registry in a backup, so it must not prevent the restore.
+            Err(DatabasesError::DamagedRegistry) => return close_all_roles(session, application).await,
+            read => read?,
+        };
         for mut role in RegisteredRole::read_all(session, &registry).await? {
             let stays = role.is_released() || role.name == application;
             if !stays {
@@ -256,6 +278,27 @@ pub async fn close_restored_roles(session: &Session, application: &str) -> Resul
         Ok(())
     })
     .await
+}
+
+/// Without the registry, any role may be that of a resource. Only `application` and the operator's own roles stay open.
+async fn close_all_roles(session: &Session, application: &str) -> Result<(), DatabasesError> {
+    const CLOSE: &str = "
+        WITH closed AS (
+            UPDATE pg_authid r SET rolcanlogin = false
+             WHERE rolcanlogin AND rolname::text NOT IN (session_user::text, $1::text)
+               AND NOT starts_with(rolname::text, 'matriarch_')
+               AND NOT EXISTS (SELECT FROM pg_auth_members WHERE member = r.oid AND roleid = to_regrole($2::text))
+            RETURNING rolname::text)
+        SELECT ARRAY(TABLE closed ORDER BY 1)";
+    let closed: Vec<RawText> =
+        session.value("close all roles", CLOSE, &[&application, &MEMBER_GROUP]).await?;
+    let roles = closed.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
+    tracing::warn!(
+        roles,
+        "the restored data does not tell which roles belong to PostgresRoles, so all are closed; open those that you \
+         need with ALTER ROLE ... LOGIN and a new password"
+    );
+    Ok(())
 }
 
 /// The OIDs of the closed roles, among them those that SQL has just released.
