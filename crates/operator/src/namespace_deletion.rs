@@ -70,7 +70,7 @@ pub async fn handle_deletions(
 }
 
 /// `ending` lists the namespaces whose pods are being ended. A second call leaves those pods alone, because it may no
-/// longer find the clusters that say which of them need time.
+/// longer find the clusters that say which of them need no time.
 async fn release_if_terminating(
     calls: &Calls,
     metrics: &ReconcileMetrics,
@@ -143,13 +143,17 @@ async fn end_pods(calls: &Calls, namespace: &str, clusters: &[PostgresCluster]) 
     }
 }
 
-/// Whether `pod` is the primary of a cluster whose archive outlives the namespace.
+/// Whether `pod` is the primary of a cluster whose archive may outlive the namespace. An operator that has restarted
+/// during the deletion no longer finds the cluster.
 fn is_archiving_primary(pod: &Pod, clusters: &[PostgresCluster]) -> bool {
     let is_its =
         |cluster: &&PostgresCluster| cluster.metadata.name.as_ref() == pod.labels().get(labels::CLUSTER);
-    let backup = clusters.iter().find(is_its).and_then(|cluster| cluster.spec.backup.as_ref());
+    let has_object_store = |cluster: &PostgresCluster| {
+        let backup = cluster.spec.backup.as_ref();
+        backup.is_some_and(|backup| backup.written().any(|repository| repository.volume.is_none()))
+    };
     pod.labels().get(labels::ROLE).is_some_and(|role| role == labels::ROLE_MASTER)
-        && backup.is_some_and(|backup| backup.written().any(|repository| repository.volume.is_none()))
+        && clusters.iter().find(is_its).is_none_or(has_object_store)
 }
 
 /// A primary needs its standbys too, because it cannot stop cleanly while commits wait for them.
@@ -188,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn only_members_beside_a_primary_that_archives_to_an_object_store_are_spared() {
+    fn only_members_beside_a_primary_that_may_archive_to_an_object_store_are_spared() {
         let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
         let clusters = [
             cluster("store", &json!({"name": "main", "s3": s3})),
@@ -199,9 +203,9 @@ mod tests {
         pods.extend(["store", "reader", "volume", "gone"].map(|name| pod(name, labels::ROLE_MASTER)));
         let primaries: Vec<Pod> =
             pods.iter().filter(|pod| is_archiving_primary(pod, &clusters)).cloned().collect();
-        assert_eq!(primaries, pods[1..2]);
+        assert_eq!(primaries, [pods[1].clone(), pods[4].clone()]);
         let spared: Vec<bool> = pods.iter().map(|pod| is_needed(pod, &primaries)).collect();
-        assert_eq!(spared, [true, true, false, false, false]);
+        assert_eq!(spared, [true, true, false, false, true]);
         assert!(!is_needed(&pods[0], &[]), "a standby outlasts its primary");
     }
 }

@@ -45,7 +45,11 @@ async fn forced_removals(primary_ends: u64) -> BTreeMap<String, u64> {
                 let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
                 let backup = json!({"repositories": [{"name": "main", "s3": s3}]});
                 let spec = json!({"storage": {"size": "1Gi"}, "backup": backup});
-                vec![json!({"metadata": {"name": "pg", "namespace": "shop"}, "spec": spec})]
+                let without_backup = json!({"storage": {"size": "1Gi"}});
+                vec![
+                    json!({"metadata": {"name": "pg", "namespace": "shop"}, "spec": spec}),
+                    json!({"metadata": {"name": "other", "namespace": "shop"}, "spec": without_backup}),
+                ]
             }
             "pods" if !request.uri().query().unwrap().contains("proxy") => {
                 let exists =
