@@ -165,6 +165,21 @@ fn a_directory_is_cloned_again_after_five_failed_rewinds() {
 }
 
 #[test]
+fn a_standby_that_stopped_for_a_rewind_starts_again_when_the_leader_is_lost() {
+    let mut record = Record { epoch: Epoch(2), timeline: Timeline(2), fork_lsn: Some(Lsn(90)), ..record() };
+    record.remember_term(Some(Timeline(1)));
+    let mut view = view(2, record, not_streaming(95, Some(95), None));
+    let leads = Announcement { leads: Some(Epoch(2)), record_epoch: Epoch(2), ..sent_by(0) };
+    hear(&mut view, Announcement { rewind_source: true, ..leads });
+    let mut memory = Memory::default();
+    assert_eq!(decide(&mut memory, &view, NOW).actions, [STOP_FAST]);
+
+    view.postgres = stopped();
+    let later = NOW.after(Duration::from_secs(10));
+    assert_eq!(decide(&mut memory, &view, later).actions, [START_STANDBY], "an election needs its seal");
+}
+
+#[test]
 fn p30_a_standby_that_has_replayed_more_than_its_leader_holds_leaves_the_stream() {
     let mut record = Record { timeline: Timeline(2), fork_lsn: Some(Lsn(40)), ..record() };
     record.remember_term(Some(Timeline(1)));
