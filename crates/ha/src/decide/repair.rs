@@ -38,7 +38,14 @@ pub(super) fn repair_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) -
         return true;
     }
     match ctx.memory.repair.filter(|(epoch, _)| *epoch == ctx.epoch()) {
-        Some((_, Repair::Rewind)) if stopped.clean => order_rewind(ctx),
+        Some((_, Repair::Rewind)) if stopped.clean => {
+            let Some(from) = may_follow(ctx).then(|| rewind_source(ctx)).flatten() else {
+                // The leader may be lost. Start this copy again, because an election may need it.
+                ctx.memory.repair = None;
+                return false;
+            };
+            order_rewind(ctx, from);
+        }
         Some((_, Repair::Reclone { diverged })) => {
             let Some(from) = clone_source(ctx) else {
                 // A clone is not allowed now. Start this copy again, because an election may need it.
@@ -251,25 +258,17 @@ fn rewind_source(ctx: &mut DecisionContext<'_>) -> Option<Upstream> {
     ready.then_some(upstream)
 }
 
-fn order_rewind(ctx: &mut DecisionContext<'_>) {
-    if !may_follow(ctx) {
-        return;
-    }
-    match rewind_source(ctx) {
-        Some(from) => {
-            ctx.because(Reason::Rewinding { leader: from.member.clone() });
-            if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY_INTERVAL) {
-                // Forget the plan to rewind now, without waiting for the outcome. When PostgreSQL next
-                // starts, its log is compared with the leader's again. If the rewind breaks off halfway, the
-                // promise still says `rewinding`, and `repair_stopped` replaces the directory with a clone.
-                ctx.memory.repair = None;
-                ctx.memory.repair_attempts += 1;
-                ctx.order(ServerAction::Rewind { from });
-            } else {
-                ctx.wake_at(ctx.now.after(RETRY_INTERVAL));
-            }
-        }
-        None => ctx.wait_for(Awaited::CommittedEpoch),
+fn order_rewind(ctx: &mut DecisionContext<'_>, from: Upstream) {
+    ctx.because(Reason::Rewinding { leader: from.member.clone() });
+    if ctx.memory.paced(ServerActionKind::Rewind, ctx.now, RETRY_INTERVAL) {
+        // Forget the plan to rewind now, without waiting for the outcome. When PostgreSQL next
+        // starts, its log is compared with the leader's again. If the rewind breaks off halfway, the
+        // promise still says `rewinding`, and `repair_stopped` replaces the directory with a clone.
+        ctx.memory.repair = None;
+        ctx.memory.repair_attempts += 1;
+        ctx.order(ServerAction::Rewind { from });
+    } else {
+        ctx.wake_at(ctx.now.after(RETRY_INTERVAL));
     }
 }
 
