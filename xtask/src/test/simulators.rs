@@ -48,6 +48,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),
     ("sites::volume-recovers", Tier::Check, "--sites --seeds 1 --from 11764"),
     ("sites::leader-lost-before-rewind", Tier::Check, "--sites --seeds 1 --from 48004"),
+    ("sites::damage-after-seal", Tier::Check, "--sites --seeds 1 --from 2725"),
     ("sites::more-seeds", Tier::Long, "--sites --seeds 20000"),
     ("sites::mutations", Tier::Long, "--sites --mutations --seeds 20000"),
     ("model::states", Tier::Long, "--exhaustive"),

@@ -4,7 +4,7 @@ use super::*;
 use crate::site::StoreOffer::{Backup, Drained, OutOfReach, Wal};
 use crate::site::{
     CatchUp, CatchUpNews, CatchUpStep, CopyState, Feed, Notices, PromotionFigures, Shortfall, SiteAnswer,
-    SiteRequest, SiteRequestKind, SiteStep, SiteView, Staging, StartNotice, StoreOffer, Tenure,
+    SiteRefusal, SiteRequest, SiteRequestKind, SiteStep, SiteView, Staging, StartNotice, StoreOffer, Tenure,
 };
 
 const SILENT: StoreOffer = StoreOffer::Asked { heard_at: NOW };
@@ -186,6 +186,36 @@ fn one_failed_look_does_not_end_a_catch_up() {
     assert!(promotion.seals_at(200));
     assert_eq!(promotion.answer_at(209), None);
     assert!(promotion.answer_at(210).unwrap().has_unread_store);
+}
+
+#[test]
+fn a_copy_that_is_damaged_after_its_seal_catches_up_in_a_new_epoch() {
+    let mut promotion = Promotion::forced(Drained, Drained);
+    assert!(promotion.seals_at(10));
+    promotion.view.promise.damaged_wal_end = Some(at(1, 60));
+    promotion.facts().catch_up.as_mut().unwrap().stores.insert("b".to_owned(), Backup);
+    let record = Record::clone(&swap(&promotion.decide_at(10)).unwrap().record);
+    assert!(record.is_standby_site());
+    assert_eq!(record.epoch, Epoch(2));
+
+    promotion.view.record = known(record.clone());
+    promotion.view.promise.last_record = Some(record);
+    let order = promotion.decide_at(11).site.catch_up.unwrap();
+    promotion.facts().catch_up.as_mut().unwrap().since = order.since;
+    promotion.facts().staging = Staging::Ready;
+    assert_eq!(promotion.step_at(12), Some(SiteStep::InstallStaged));
+
+    promotion.facts().request = None;
+    let answer = promotion.answer_at(13).unwrap();
+    assert_eq!((answer.request.epoch, answer.refusal), (Epoch(1), Some(SiteRefusal::Withdrawn)));
+}
+
+#[test]
+fn damage_that_the_catch_up_knew_of_does_not_repeat_it() {
+    let mut promotion = Promotion::forced(Drained, OutOfReach);
+    promotion.view.promise.damaged_wal_end = Some(at(1, 60));
+    assert!(promotion.seals_at(10));
+    assert_eq!(promotion.shortfall_at(10), Some(Shortfall::OutOfReach));
 }
 
 #[test]
