@@ -285,6 +285,7 @@ impl Record {
         };
         if let Some((theirs, ours)) = other.site.as_mut().zip(self.site.as_ref()) {
             theirs.has_left = ours.has_left;
+            theirs.carried_from = ours.carried_from;
             theirs.answer.clone_from(&ours.answer);
         }
         same_write && self.without_renewal() != other

@@ -112,10 +112,10 @@ fn refuse(ctx: &mut DecisionContext<'_>, request: SiteRequest, refusal: SiteRefu
 
 /// The request for this epoch, and since when this member has known it. Voids one that was withdrawn.
 fn open_request(ctx: &mut DecisionContext<'_>) -> Option<(SiteRequest, Instant)> {
-    let epoch = ctx.epoch();
-    let earlier = ctx.memory.site.request.filter(|(request, _)| request.epoch == epoch);
-    let Some(request) = ctx.view.site.as_ref().and_then(|site| site.request).filter(|it| it.epoch == epoch)
-    else {
+    let record = ctx.record();
+    let is_open = |request: &SiteRequest| record.admits_site_request(request.epoch);
+    let earlier = ctx.memory.site.request.filter(|(request, _)| is_open(request));
+    let Some(request) = ctx.view.site.as_ref().and_then(|site| site.request).filter(is_open) else {
         refuse(ctx, earlier?.0, SiteRefusal::Withdrawn);
         return None;
     };

@@ -21,11 +21,21 @@ pub struct SiteRecord {
     /// What became of the last request. No decision of a member depends on it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub answer: Option<SiteAnswer>,
+    /// The epoch of a promotion's request that stays valid in the epoch after it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub carried_from: Option<Epoch>,
 }
 
 impl From<Notices> for SiteRecord {
     fn from(notices: Notices) -> Self {
-        Self { notices, group: None, progress: SiteProgress::Joined, has_left: false, answer: None }
+        Self {
+            notices,
+            group: None,
+            progress: SiteProgress::Joined,
+            has_left: false,
+            answer: None,
+            carried_from: None,
+        }
     }
 }
 
@@ -94,6 +104,16 @@ impl SitePromise {
 impl Record {
     pub fn is_standby_site(&self) -> bool {
         self.phase == Phase::Standby
+    }
+
+    /// The epoch that the request names, if a promotion that began in the previous epoch goes on in this one.
+    pub fn carried_promotion(&self) -> Option<Epoch> {
+        self.site.as_ref()?.carried_from.filter(|it| self.is_standby_site() && it.next() == self.epoch)
+    }
+
+    /// Whether a request to a site that names `epoch` can still run.
+    pub fn admits_site_request(&self, epoch: Epoch) -> bool {
+        epoch == self.epoch || self.carried_promotion() == Some(epoch)
     }
 
     pub fn start_notice(&self) -> Option<&StartNotice> {

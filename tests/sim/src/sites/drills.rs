@@ -139,7 +139,7 @@ impl Pair {
         let epoch = self.sites[s].record.epoch;
         let has_copy = |it: &SiteMember| it.view.promise.has_whole_copy();
         let has_ended = |pair: &mut Self| {
-            pair.sites[s].record.epoch > epoch || !pair.sites[s].members.iter().any(has_copy)
+            !pair.sites[s].record.admits_site_request(epoch) || !pair.sites[s].members.iter().any(has_copy)
         };
         self.ask(s, kind);
         if self.is_calm() && self.dice.permille(200) {

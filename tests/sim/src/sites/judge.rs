@@ -95,12 +95,15 @@ impl Judge {
             let is_replaced = site.members[m].notices_at_removal.iter().any(|it| it.outranks(&old.notices));
             ensure!(!is_replaced, "D2: a site leaves its group, although its stores name a successor");
         }
+        if after.carried_promotion() == Some(site.record.epoch) {
+            self.count("promotions that were repeated");
+        }
         let only_raises_epoch = after.epoch > site.record.epoch && old == new;
         ensure!(
             !(only_raises_epoch && site.members[m].knows_of_promotion()),
             "a promotion is dropped without an answer"
         );
-        if let Some(answer) = new.answer.filter(|it| it.request.epoch == site.record.epoch)
+        if let Some(answer) = new.answer.filter(|it| site.record.admits_site_request(it.request.epoch))
             && (answer.refusal.is_some() || after.data_loss != site.record.data_loss)
             && let Some(promotion) = self.promotions[s].take()
         {
@@ -202,8 +205,8 @@ impl Judge {
     pub(super) fn observe_requests(&mut self, sites: &[SimulatedSite], stores: &[SharedStore], now: Instant) {
         for (s, site) in sites.iter().enumerate() {
             let pending = &mut self.promotions[s];
-            pending.take_if(|it| it.epoch != site.record.epoch);
-            let is_asked = site.manifest.request.is_some_and(|it| it.epoch == site.record.epoch);
+            pending.take_if(|it| !site.record.admits_site_request(it.epoch));
+            let is_asked = site.manifest.request.is_some_and(|it| site.record.admits_site_request(it.epoch));
             if pending.is_some() || (is_asked && site.record.is_standby_site()) {
                 pending
                     .get_or_insert_with(|| PendingPromotion::new(site, stores))

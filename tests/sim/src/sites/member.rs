@@ -137,7 +137,7 @@ impl SiteMember {
         let request = self.view.site.as_ref().and_then(|it| it.request);
         request
             .zip(self.view.newest_record())
-            .is_some_and(|(it, record)| it.epoch == record.epoch && record.is_standby_site())
+            .is_some_and(|(it, record)| record.admits_site_request(it.epoch) && record.is_standby_site())
     }
 
     /// Whether no fault keeps this member from taking over.

@@ -39,7 +39,7 @@ impl Pair {
     pub(super) fn ask(&mut self, s: usize, kind: SiteRequestKind) {
         let site = &mut self.sites[s];
         let epoch = site.record.epoch;
-        let is_pending = site.manifest.request.is_some_and(|it| it.epoch == epoch);
+        let is_pending = site.manifest.request.is_some_and(|it| site.record.admits_site_request(it.epoch));
         if !is_pending && site.manifest.stores_without_site.is_none() {
             site.manifest.request = Some(SiteRequest { epoch, kind });
             site.manifest.skips_wait = false;

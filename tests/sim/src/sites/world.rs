@@ -160,8 +160,9 @@ impl Pair {
     pub(super) fn converge(&mut self) -> Result<bool> {
         self.sites.iter_mut().for_each(|it| it.manifest.stores_without_site = None);
         self.judge.awaited = None;
-        let is_idle =
-            |site: &SimulatedSite| site.manifest.request.is_none_or(|it| it.epoch < site.record.epoch);
+        let is_idle = |site: &SimulatedSite| {
+            site.manifest.request.is_none_or(|it| !site.record.admits_site_request(it.epoch))
+        };
         let has_converged = |pair: &mut Self| {
             pair.is_calm() && pair.judge.has_converged(&pair.sites) && pair.sites.iter().all(is_idle)
         };

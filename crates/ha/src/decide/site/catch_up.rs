@@ -34,6 +34,8 @@ pub(super) struct PromotionMemory {
     pub(super) waited_at: Option<Instant>,
     /// The peer that last showed a better copy. It shows none while it exchanges that for a staged one.
     better_peer: Option<Incarnation>,
+    /// The promise's `damaged_wal_end` when this member last worked on its catch-up.
+    known_damage: Option<Position>,
 }
 
 /// Orders the surveys, and chooses the step that the stores' offers call for. This runs in every state of the
@@ -44,8 +46,9 @@ pub(super) fn begin(ctx: &mut DecisionContext<'_>) {
         ctx.memory.site.promotion = PromotionMemory::default();
     }
     let Some(facts) = ctx.view.site.as_deref() else { return };
-    let is_asked =
-        facts.request.is_some_and(|it| it.epoch == epoch && it.kind != SiteRequestKind::Switchover);
+    let is_asked = facts.request.is_some_and(|it| {
+        ctx.record().admits_site_request(it.epoch) && it.kind != SiteRequestKind::Switchover
+    });
     if !is_asked || !ctx.is_electable() {
         return;
     }
@@ -107,6 +110,7 @@ pub(super) fn advance(
         return false;
     }
     ctx.out.site.unblocks_replay = true;
+    ctx.memory.site.promotion.known_damage = ctx.view.promise.damaged_wal_end;
     if matches!(step, CatchUpStep::Waiting | CatchUpStep::Restoring) {
         step = replace_copy(ctx, site, facts, standby);
         ctx.out.site.catch_up = Some(CatchUpOrder { since, step });
@@ -240,6 +244,15 @@ fn peers_with_news<'a>(
 fn surveys<'a>(ctx: &DecisionContext<'a>) -> Option<&'a CatchUp> {
     let order = ctx.out.site.catch_up?;
     ctx.view.site.as_ref()?.catch_up.as_ref().filter(|it| it.since == order.since)
+}
+
+/// Whether a sealed copy has lost WAL that no catch-up has tried to make up for, while a store holds more.
+/// The seal may also have been for a switchover. A promotion is repeated only once, so that it ends.
+pub(super) fn must_repeat(ctx: &DecisionContext<'_>, facts: &SiteView) -> bool {
+    ctx.view.promise.damaged_wal_end > ctx.memory.site.promotion.known_damage
+        && !facts.skips_wait
+        && ctx.record().carried_promotion().is_none()
+        && outcome(ctx, facts).is_some_and(|it| it.shortfall.is_some())
 }
 
 /// What the record will say of a takeover with this member's copy.

@@ -62,7 +62,11 @@ pub(super) fn stands(ctx: &mut DecisionContext<'_>, site: &SiteRecord, standby: 
         }
         None => has_listed_again(ctx, facts, sealed_at) && !awaits_peers(ctx, end, sealed_at),
     };
-    if is_ready {
+    if is_ready && promotion.is_some() && catch_up::must_repeat(ctx, facts) {
+        // Only a new epoch lets the feed go on, and it must not void the request.
+        let epoch = ctx.epoch();
+        amend(ctx, epoch.next(), |site| site.carried_from = Some(epoch));
+    } else if is_ready {
         swap_to_lead(ctx, facts, standby, end, promotion);
     }
     true
@@ -150,8 +154,10 @@ fn swap_to_lead(
     };
     next.remember_term(Some(end.timeline));
     begin_tenure(ctx, &mut next, end, promotion.is_some());
-    if let Some((site, (request, _))) =
-        next.site.as_mut().zip(ctx.memory.site.request.filter(|(it, _)| it.epoch == ctx.epoch()))
+    if let Some((site, (request, _))) = next
+        .site
+        .as_mut()
+        .zip(ctx.memory.site.request.filter(|(it, _)| ctx.record().admits_site_request(it.epoch)))
     {
         let outcome = promotion.and_then(|_| catch_up::outcome(ctx, facts));
         site.answer = Some(SiteAnswer { promotion: outcome, ..SiteAnswer::new(request, None) });
@@ -183,6 +189,7 @@ fn begin_tenure(ctx: &DecisionContext<'_>, next: &mut Record, end: Position, is_
     site.notices = copy
         .forked_at(end, site.notices.start.tenure.number.saturating_add(step), &next.cluster_uid, name)
         .into();
+    site.carried_from = None;
     site.progress = SiteProgress::took_over(Takeover { epoch: next.epoch, is_forced, has_served: false });
 }
 

@@ -4,8 +4,8 @@ use std::cmp::Ordering;
 
 use api::requests::RequestReason as Reason;
 use api::site::SiteOrder;
-use ha::Record;
 use ha::site::{SiteAnswer, SiteRecord, SiteRefusal, SiteRequestKind};
+use ha::{Epoch, Record};
 
 use super::ASK_AGAIN;
 use crate::build::requests::Verdict;
@@ -21,6 +21,7 @@ pub(super) fn find(record: &Record, order: SiteOrder) -> Option<Verdict<SiteOrde
         return Some(explain_answer(site, answer));
     }
     Some(match epoch.cmp(&record.epoch.0) {
+        Ordering::Less if !is_switchover(order) && record.admits_site_request(Epoch(epoch)) => return None,
         Ordering::Less => Verdict::new(Reason::EpochOver, explain_lapse(order)),
         Ordering::Greater => Verdict::new(
             Reason::EpochAhead,
@@ -82,4 +83,32 @@ fn epoch_of(order: SiteOrder) -> u64 {
 
 fn is_switchover(order: SiteOrder) -> bool {
     matches!(order, SiteOrder::Switchover { .. })
+}
+
+#[cfg(test)]
+mod tests {
+    use ha::Phase;
+    use ha::site::{Notices, StartNotice, Tenure};
+
+    use super::*;
+
+    #[test]
+    fn a_carried_promotion_runs_in_one_more_epoch() {
+        let start = StartNotice {
+            tenure: Tenure { number: 1, cluster_uid: "east".into(), major: 17, is_upgraded: false },
+            site: "east".into(),
+            system_identifier: 1,
+            origin: "east".into(),
+            ancestors: Vec::new(),
+        };
+        let order = SiteOrder::Promote { epoch: 5, stop_partner: true, skip_wait: false };
+        for (epoch, carried_from, runs) in
+            [(6, Some(Epoch(5)), true), (6, None, false), (7, Some(Epoch(5)), false)]
+        {
+            let site = Some(Box::new(SiteRecord { carried_from, ..Notices::from(start.clone()).into() }));
+            let record =
+                Record { phase: Phase::Standby, epoch: Epoch(epoch), site, ..Record::uninitialised("west") };
+            assert_eq!(find(&record, order).is_none(), runs, "{epoch} {carried_from:?}");
+        }
+    }
 }

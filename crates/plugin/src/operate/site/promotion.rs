@@ -32,7 +32,11 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
         stop_partner: arguments.stop_partner,
         skip_wait: arguments.skip_wait,
     };
-    let running = find_running(&cluster.object).filter(|running| is_same_promotion(running, &request));
+    // The members may have carried a running promotion into the next epoch.
+    let running = find_running(&cluster.object).filter(|running| {
+        running.cluster_uid == request.cluster_uid
+            && matches!(request.epoch.checked_sub(running.epoch), Some(0 | 1))
+    });
     let can_skip_wait = !has_older_operator(&cluster.object);
     if let Some(running) = &running {
         ensure!(
@@ -40,6 +44,7 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
             "the operator is older than --skip-wait, and would cancel the running promotion; repeat the \
              command without that flag"
         );
+        request.epoch = running.epoch;
         // A flag that was left out this time must not make the members refuse what they have begun.
         request.stop_partner |= running.stop_partner;
         request.skip_wait |= running.skip_wait;

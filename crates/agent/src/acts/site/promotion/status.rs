@@ -51,13 +51,17 @@ pub(crate) fn note_progress(context: &Context, members: &[&Announcement], now: I
 pub(crate) fn describe(context: &Context, record: &Record) -> Option<SitePromotion> {
     if record.is_standby_site() {
         let shown = context.site.shown_progress.borrow();
-        return shown.as_ref().filter(|it| it.epoch == record.epoch).map(describe_progress);
+        let requested_in = record.carried_promotion().unwrap_or(record.epoch);
+        return shown
+            .as_ref()
+            .filter(|it| it.epoch == record.epoch)
+            .map(|it| describe_progress(requested_in, it));
     }
     let answer = record.site.as_ref()?.answer?;
     Some(describe_outcome(answer.request.epoch, &answer.promotion?))
 }
 
-fn describe_progress(shown: &ShownProgress) -> SitePromotion {
+fn describe_progress(epoch: Epoch, shown: &ShownProgress) -> SitePromotion {
     let (step, work) = match shown.step {
         CatchUpStep::Searching => (PromotionStep::Searching, "asks the repositories what they hold"),
         CatchUpStep::Waiting => (PromotionStep::Searching, "needs a backup to reach the end of the archive"),
@@ -71,7 +75,7 @@ fn describe_progress(shown: &ShownProgress) -> SitePromotion {
         CatchUpStep::Replaying => (PromotionStep::Replaying, "fetches and replays archived WAL"),
         CatchUpStep::Sealing => (PromotionStep::Replaying, "has all WAL that it will get"),
     };
-    compose(shown.epoch, step, format!("{} {work}", shown.member), &shown.figures)
+    compose(epoch, step, format!("{} {work}", shown.member), &shown.figures)
 }
 
 fn describe_outcome(epoch: Epoch, outcome: &PromotionOutcome) -> SitePromotion {

@@ -73,7 +73,7 @@ fn is_ordered(duties: &Duties) -> bool {
 fn is_promotion_pending(context: &Context) -> bool {
     let order = context.settings().ok().and_then(|it| it.site_order);
     let Some(SiteOrder::Promote { epoch, .. }) = order else { return false };
-    context.protocol.last_known_record().is_some_and(|it| it.epoch.0 == epoch)
+    context.protocol.last_known_record().is_some_and(|it| it.admits_site_request(ha::Epoch(epoch)))
 }
 
 pub(in crate::acts::site) async fn stage_when_asked(context: Arc<Context>, config: Arc<SiteConfig>) {
