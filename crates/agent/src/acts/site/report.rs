@@ -115,7 +115,10 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
         ("bootstrap.init.database", settings.init.database.clone()),
         ("the image's version of a collation", collations.to_owned()),
     ];
-    let is_promoting = matches!(settings.site_order, Some(SiteOrder::Promote { epoch, .. }) if record.admits_site_request(ha::Epoch(epoch)));
+    let is_promoting = matches!(
+        settings.site_order,
+        Some(SiteOrder::Promote { epoch, .. }) if record.admits_site_request(ha::Epoch(epoch))
+    );
     let standing = Standing {
         site: config.spec.name.clone(),
         cluster_uid: record.cluster_uid.clone(),
