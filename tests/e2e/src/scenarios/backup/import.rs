@@ -109,7 +109,8 @@ async fn ensure_hidden(world: &E2eWorld, cluster: &Cluster, password: &str) -> R
         ensure!(!content.to_string().contains(password), "the password is in {place}");
     }
     let operator = OperatorDeployment::find(world).await?;
-    for (namespace, subject) in [(home, "pg-0"), (operator.namespace.as_str(), home)] {
+    // The operator logs nothing about a cluster without problems. Its election shows that the log is complete.
+    for (namespace, subject) in [(home, "pg-0"), (operator.namespace.as_str(), "Leading")] {
         let (pods, mut logs) = (world.api::<Pod>(namespace), String::new());
         for pod in pods.list(&all).await? {
             for container in pod.spec.iter().flat_map(|spec| &spec.containers) {
