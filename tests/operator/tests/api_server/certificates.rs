@@ -6,20 +6,24 @@ use std::pin::pin;
 use api::PostgresCluster;
 use futures::TryStreamExt as _;
 use jiff::Timestamp;
-use kube::ResourceExt as _;
 use kube::api::{WatchEvent, WatchParams};
+use kube::{Api, Client, ResourceExt as _};
+use kubernetes::client::for_watches;
 use serde_json::{Value, json};
 
 use crate::fixtures::minimal_spec;
 use crate::operator_process::TestOperator;
-use crate::world::{OperatorWorld, SECRET};
+use crate::world::{OperatorWorld, SECRET, administrator_config};
 
 /// Creates a cluster, and returns the status and message of the first `CertificatesValid` that it gets.
 async fn first_condition(world: &OperatorWorld, spec: Value) -> String {
     let _operator = TestOperator::start(world).await;
     let created = world.create("pg", spec).await.resource_version().unwrap();
     let watch = WatchParams::default().timeout(120);
-    let mut versions = pin!(world.api::<PostgresCluster>().watch(&watch, &created).await.unwrap());
+    // The world's own client gives up after ten silent seconds, which a busy machine needs for a reconciliation.
+    let client = Client::try_from(for_watches(administrator_config().await)).unwrap();
+    let clusters = Api::<PostgresCluster>::namespaced(client, &world.namespace);
+    let mut versions = pin!(clusters.watch(&watch, &created).await.unwrap());
     while let Some(event) = versions.try_next().await.unwrap() {
         let WatchEvent::Modified(PostgresCluster { status: Some(status), .. }) = event else { continue };
         if let Some(first) = status.conditions.iter().find(|it| it.type_ == "CertificatesValid") {

@@ -24,8 +24,9 @@ fn request() -> Value {
     json!({"version": 18, "update": {"major": {"to": 18, "withoutBackup": true}}})
 }
 
+/// Before the first step, every member is replaced. On a busy machine, that alone can take the usual timeout.
 async fn wait_for_step(world: &OperatorWorld, step: Step) -> UpgradeStatus {
-    wait::until(&format!("the step {step:?}"), async || {
+    wait::until_within(3 * wait::TIMEOUT, &format!("the step {step:?}"), async || {
         let status = world.status("pg").await;
         status.upgrade.clone().filter(|it| it.step == step).ok_or_else(|| format!("{status:?}"))
     })
