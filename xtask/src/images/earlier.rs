@@ -8,7 +8,7 @@ use super::Architecture;
 use super::archive::{self, Config};
 use super::pgbackrest::{self, PgbackrestBundle};
 use super::product::UID;
-use crate::cache::{Cache, Key};
+use crate::cache::{self, Cache, Key};
 use crate::{checkout, command, rig, servers};
 
 pub(crate) const REFERENCE: &str = "rig.test/matriarch:earlier";
@@ -59,6 +59,10 @@ pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<Pat
     };
     let commit = git(&["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")])?;
     cache.ensure("images", "earlier", &Key::new("earlier 3").with(&commit).with(profile), "", |tree| {
+        // Revisions share compiled dependencies here, one revision at a time. Our own crates are compiled again,
+        // because `--touch` makes their sources newer than any earlier build.
+        let target = checkout::target_directory()?.join("earlier");
+        let _lock = cache::lock_aloud(&target.join("revision.lock"), "the build of another revision")?;
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the build")?;
         let source = scratch.path().join("source.tar");
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
@@ -67,18 +71,10 @@ pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<Pat
         // The first releases have no proxy.
         let programs = PROGRAMS.iter().filter(|name| tree.join("crates").join(name).exists());
         let programs: Vec<_> = programs.map(|name| format!("matriarch-{name}")).collect();
-        // Use a separate target directory, or cargo would reuse crates compiled from the current checkout.
         let output = if profile == "dev" { "debug" } else { profile };
-        if profile == "release" {
-            copy_dependencies(scratch.path())?;
-        }
         let mut build =
             checkout::cargo(["build", "--locked", "--config=profile.dev.debug=false", "--target-dir"]);
-        build
-            .arg(scratch.path())
-            .current_dir(tree)
-            .env("CARGO_INCREMENTAL", "0")
-            .args(["--profile", profile]);
+        build.arg(&target).current_dir(tree).env("CARGO_INCREMENTAL", "0").args(["--profile", profile]);
         build.args(programs.iter().flat_map(|program| ["--package", program, "--bin", program]));
         if profile != "dev" {
             // As in the checkout's build, because the selection determines the dependencies' features.
@@ -86,27 +82,7 @@ pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<Pat
         }
         Architecture::HOST.make_static(&mut build)?;
         command::run(&format!("build the revision {revision}"), build)?;
-        let binaries = scratch.path().join(Architecture::HOST.rust_target()).join(output);
+        let binaries = target.join(Architecture::HOST.rust_target()).join(output);
         write_image(cache, &tree.join("image.tar"), &binaries, None)
     })
-}
-
-/// Saves minutes of optimising. Our own crates are left out, since their files have the same names in every revision.
-fn copy_dependencies(to: &Path) -> Result<()> {
-    let target = checkout::target_directory()?;
-    for directory in [PathBuf::from("release"), Path::new(&Architecture::HOST.rust_target()).join("release")]
-    {
-        for part in [".fingerprint", "build", "deps"].map(|part| directory.join(part)) {
-            let Ok(entries) = std::fs::read_dir(target.join(&part)) else { continue };
-            let foreign =
-                entries.flatten().filter(|it| !it.file_name().to_string_lossy().starts_with("matriarch"));
-            let foreign: Vec<_> = foreign.map(|entry| part.join(entry.file_name())).collect();
-            if !foreign.is_empty() {
-                command::output(
-                    command::command("cp", ["-a", "--parents"]).args(foreign).arg(to).current_dir(&target),
-                )?;
-            }
-        }
-    }
-    Ok(())
 }
