@@ -164,9 +164,11 @@ async fn identify_files(world: &E2eWorld, cluster: &Cluster) -> Result<Vec<Strin
     let path = sql(world, cluster, "SELECT pg_relation_filepath('kept')").await?;
     let path = format!("{}/{path}", api::names::paths::PGDATA);
     let mut files = Vec::new();
-    for member in cluster.snapshot(world).await?.members {
+    // A list of the pods would lack the member that the roll-out after an upgrade is replacing.
+    for ordinal in 0..cluster.electable(world).await? {
+        let member = format!("{}-{ordinal}", cluster.name);
         let stat = async || {
-            exec(world, &cluster.namespace, &member.name, &["stat", "--format=%i %W", &path]).await.map(Ok)
+            exec(world, &cluster.namespace, &member, &["stat", "--format=%i %W", &path]).await.map(Ok)
         };
         files.push(wait::until("the member has the table's file", HEAL_TIMEOUT, stat).await?);
     }
