@@ -47,7 +47,7 @@ impl BackupFixture {
             });
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let names = vec!["localhost".to_owned(), "127.0.0.1".to_owned()];
         let authority = rcgen::CertificateParams::new(names).unwrap().self_signed(&key).unwrap().pem();
         std::fs::write(path("s3.crt"), &authority).unwrap();

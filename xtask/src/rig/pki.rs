@@ -10,7 +10,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose,
+    KeyUsagePurpose, PKCS_ECDSA_P256_SHA256,
 };
 use serde_json::json;
 
@@ -51,7 +51,7 @@ pub(crate) fn create(layout: &RigLayout, setup: &Setup) -> Result<()> {
         authority.issue(&name, &user, Some("system:nodes"), alternatives)?;
         kubeconfig(layout, &name, CONTROL_ADDRESS, API_PORT, &layout.inner_kubeconfig(&name))?;
     }
-    let accounts = KeyPair::generate().context("making the key of service accounts")?;
+    let accounts = new_key().context("making the key of service accounts")?;
     write_secret(layout, "accounts.key", &accounts.serialize_pem())?;
     write(layout.pki("accounts.pub"), accounts.public_key_pem())?;
     kubeconfig(layout, "admin", "127.0.0.1", setup.relay_port, &layout.kubeconfig())?;
@@ -65,7 +65,7 @@ struct RigAuthority<'a> {
 
 impl<'a> RigAuthority<'a> {
     fn create(layout: &'a RigLayout) -> Result<Self> {
-        let key = KeyPair::generate().context("making the authority's key")?;
+        let key = new_key().context("making the authority's key")?;
         let mut params = params("rig", None, Vec::new())?;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages =
@@ -78,13 +78,19 @@ impl<'a> RigAuthority<'a> {
     }
 
     fn issue(&self, file: &str, name: &str, group: Option<&str>, alternatives: Vec<String>) -> Result<()> {
-        let key = KeyPair::generate().with_context(|| format!("making the key of {name}"))?;
+        let key = new_key().with_context(|| format!("making the key of {name}"))?;
         let certificate = params(name, group, alternatives)?
             .signed_by(&key, &self.issuer)
             .with_context(|| format!("signing the certificate of {name}"))?;
         write(self.layout.pki(&format!("{file}.crt")), certificate.pem())?;
         write_secret(self.layout, &format!("{file}.key"), &key.serialize_pem())
     }
+}
+
+/// The API server verifies the client's certificate at each request. With rcgen's default, P-384, that takes 40 % of
+/// its processor time.
+fn new_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)
 }
 
 fn params(name: &str, group: Option<&str>, alternatives: Vec<String>) -> Result<CertificateParams> {

@@ -23,14 +23,14 @@ impl PgLab {
         let mut authority = rcgen::CertificateParams::new(Vec::<String>::new()).unwrap();
         authority.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         authority.distinguished_name.push(rcgen::DnType::CommonName, "test authority");
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         std::fs::write(path("ca.crt"), authority.self_signed(&key).unwrap().pem()).unwrap();
         let issuer = rcgen::Issuer::new(authority, key);
         let leaf = |file: &str, common_name: &str, names: Vec<String>| {
             let mut leaf = rcgen::CertificateParams::new(names).unwrap();
             leaf.distinguished_name = rcgen::DistinguishedName::new();
             leaf.distinguished_name.push(rcgen::DnType::CommonName, common_name);
-            let key = rcgen::KeyPair::generate().unwrap();
+            let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
             std::fs::write(path(&format!("{file}.crt")), leaf.signed_by(&key, &issuer).unwrap().pem())
                 .unwrap();
             let key_path = path(&format!("{file}.key"));
