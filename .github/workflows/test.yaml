@@ -27,3 +27,4 @@ jobs:
       - run: sudo sysctl -w kernel.apparmor_restrict_unprivileged_userns=0
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask test
       - run: sudo --preserve-env env "PATH=$PATH" cargo xtask ci
+      - run: sudo --preserve-env env "PATH=$PATH" cargo xtask tidy --advisories

@@ -2,22 +2,23 @@
 //! returns all of its violations, so that one run shows everything.
 
 mod agent_parts;
-mod deny;
 pub(crate) mod links;
 mod unrun_tests;
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
 
-use crate::{checkout, command};
+use crate::{checkout, command, tools};
 
 /// The maximum number of lines of a source file, not counting its tests.
 const MAX_LINES: usize = 600;
 /// The maximum number of lines of a `main.rs`, which only dispatches and reports.
 const MAX_LINES_MAIN: usize = 40;
+
+const CARGO_DENY_VERSION: &str = "0.19.0";
 
 const SOURCES: [&str; 3] = ["crates", "tests", "xtask/src"];
 /// Directories whose files are built or downloaded, or belong to git.
@@ -56,29 +57,36 @@ const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 9] = [
 /// Checks the project's rules for code and dependencies.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Also run rustfmt and clippy, and treat warnings as errors.
+    /// Also look for dependencies with a security advisory. Needs the RustSec database on GitHub.
     #[arg(long)]
-    clippy: bool,
+    advisories: bool,
 }
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let mut is_clean = true;
     let tree = checkout::root();
-    for (rule, find_offenders) in HOUSE_RULES.into_iter().chain([ALLOWED_DEPENDENCIES, ADVISORIES]) {
+    for (rule, find_offenders) in HOUSE_RULES {
         let offenders = find_offenders(&tree).with_context(|| rule.to_owned())?;
         for offender in &offenders {
             println!("{rule}: {offender}");
         }
         is_clean &= offenders.is_empty();
     }
-    if arguments.clippy {
-        command::run("rustfmt", checkout::cargo(["fmt", "--all", "--check"]))?;
-        command::run("clippy", clippy())?;
-    }
+    let mut check = deny()?;
+    check.args(arguments.advisories.then_some("advisories"));
+    command::run("cargo deny", check)?;
     Ok(if is_clean { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-pub(crate) fn clippy() -> std::process::Command {
+/// Checks the dependencies against `deny.toml`.
+pub(crate) fn deny() -> Result<Command> {
+    let mut deny = Command::new(tools::ensure("cargo-deny", CARGO_DENY_VERSION)?);
+    deny.args(["--locked", "check", "--hide-inclusion-graph", "bans", "licenses", "sources"]);
+    deny.current_dir(checkout::root());
+    Ok(deny)
+}
+
+pub(crate) fn clippy() -> Command {
     let mut clippy = checkout::cargo(["clippy", "--workspace", "--locked"]);
     clippy.args(crate::workspace::TARGETS).args(["--", "-D", "warnings"]);
     clippy
@@ -86,12 +94,6 @@ pub(crate) fn clippy() -> std::process::Command {
 
 /// A rule's description, and the function that finds its violations in a checkout.
 pub(crate) type HouseRule = (&'static str, fn(&Path) -> Result<Vec<String>>);
-
-pub(crate) const ALLOWED_DEPENDENCIES: HouseRule =
-    ("dependencies that deny.toml allows", |tree| deny::Deny::new(tree)?.allowed());
-/// Unlike the other rules, this one asks the network.
-pub(crate) const ADVISORIES: HouseRule =
-    ("no dependency with an advisory", |tree| deny::Deny::new(tree)?.advisories());
 
 pub(crate) const HOUSE_RULES: [HouseRule; 11] = [
     ("a pure crate depends on nothing impure", pure_dependencies),

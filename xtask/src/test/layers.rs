@@ -87,7 +87,7 @@ fn tidy() -> Vec<TestCase> {
         TestCase::process("rustfmt", |_| Ok(checkout::cargo(["fmt", "--all", "--check"]))),
     ];
     tests.extend(tidy::HOUSE_RULES.map(case));
-    tests.extend([case(tidy::ALLOWED_DEPENDENCIES), case(tidy::ADVISORIES).in_tier(Tier::Ci)]);
+    tests.push(TestCase::process("dependencies that deny.toml allows", |_| tidy::deny()));
     tests
 }
 
