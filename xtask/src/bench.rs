@@ -15,7 +15,8 @@ use clap::{Args, Subcommand};
 use crate::cache::Cache;
 use crate::images::{clock, earlier};
 use crate::rig::StartedRig;
-use crate::{checkout, command, end_to_end, workspace};
+use crate::workspace::{self, ForwardedArguments};
+use crate::{checkout, command, end_to_end};
 
 const FAILOVER: &str = "failover";
 const PATRONI: [&str; 3] = ["patroni", "patroni-recommended", "patroni-fastest"];
@@ -36,25 +37,13 @@ pub(crate) struct Arguments {
 enum Benchmark {
     /// Measures how long clients cannot write after each kind of fault. Writes JSON lines and prints a table
     /// of percentiles.
-    Failover {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        arguments: Vec<String>,
-    },
+    Failover(ForwardedArguments),
     /// Compares backups and the transfer of WAL with plain pgBackRest, and measures how much archiving slows pgbench down.
-    Backup {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        arguments: Vec<String>,
-    },
+    Backup(ForwardedArguments),
     /// Compares the pause of a major upgrade with the time that PostgreSQL alone takes.
-    Upgrade {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        arguments: Vec<String>,
-    },
+    Upgrade(ForwardedArguments),
     /// Compares pgbench with and without `postgres.tuning: auto`.
-    Tuning {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        arguments: Vec<String>,
-    },
+    Tuning(ForwardedArguments),
     /// Measures how long a switchover with many dirty pages stops writes on a disk of limited speed.
     DirtyPages(dirty_pages::Arguments),
     /// Compares an import with `pg_dump` and `pg_restore`: time, memory and disk.
@@ -64,15 +53,9 @@ enum Benchmark {
     /// Compares the commit rate of members and of plain servers, and measures the resources of an idle agent.
     Overhead(overhead::Arguments),
     /// Compares the session proxy's CPU time per transaction with PgBouncer's.
-    Proxy {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        arguments: Vec<String>,
-    },
+    Proxy(ForwardedArguments),
     /// Measures the operator's resources with 1, 20 and 200 clusters, and how soon an edit takes effect.
-    Scale {
-        #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-        arguments: Vec<String>,
-    },
+    Scale(ForwardedArguments),
 }
 
 /// With `--table`, a benchmark only prints text, so it needs neither a rig nor images.
@@ -84,22 +67,23 @@ fn is_offline(arguments: &[String]) -> bool {
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let profile = &arguments.profile;
     let (task, arguments) = match &arguments.benchmark {
-        Benchmark::Failover { arguments } => (FAILOVER, arguments),
-        Benchmark::Backup { arguments } => ("backup-speed", arguments),
-        Benchmark::Upgrade { arguments } => (UPGRADE, arguments),
-        Benchmark::Tuning { arguments } => ("tuning-speed", arguments),
+        Benchmark::Failover(forwarded) => (FAILOVER, &forwarded.arguments),
+        Benchmark::Backup(forwarded) => ("backup-speed", &forwarded.arguments),
+        Benchmark::Upgrade(forwarded) => (UPGRADE, &forwarded.arguments),
+        Benchmark::Tuning(forwarded) => ("tuning-speed", &forwarded.arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Import(arguments) => return import::run(arguments),
         Benchmark::Sites => return sites::run(),
         Benchmark::Overhead(arguments) => return overhead::run(arguments, profile),
-        Benchmark::Proxy { arguments } => return proxy::run(arguments),
-        Benchmark::Scale { arguments } => return scale::run(arguments),
+        Benchmark::Proxy(forwarded) => return proxy::run(&forwarded.arguments),
+        Benchmark::Scale(forwarded) => return scale::run(&forwarded.arguments),
     };
+    workspace::forward_help("matriarch-e2e", task, arguments)?;
     let mut program = workspace::program("matriarch-e2e", "dev")?;
-    if is_offline(arguments) {
-        return run_program(program.arg(task).args(arguments));
-    }
     program.arg(task).args(arguments);
+    if is_offline(arguments) {
+        return run_program(&mut program);
+    }
     let own_profile = values_of(arguments, "--profile").pop();
     if task == FAILOVER && own_profile.is_none() {
         program.args(["--profile", profile]);

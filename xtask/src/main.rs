@@ -13,7 +13,6 @@ mod docs;
 mod end_to_end;
 mod fuzz;
 mod golang;
-mod help;
 mod images;
 mod machine;
 mod packages;

@@ -6,10 +6,10 @@ use anyhow::Result;
 
 use crate::{command, workspace};
 
-/// Arguments are passed on to the simulator. If the first is `--exhaustive`, `--elector` or `--proxy`, it
-/// selects the model checker, the elector's simulator or the proxy's instead.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
+    /// Passed on to the simulator; `-- --help` lists them. If the first is `--exhaustive`, `--elector` or
+    /// `--proxy`, it selects the model checker, the elector's simulator or the proxy's instead.
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     arguments: Vec<String>,
 }

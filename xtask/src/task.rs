@@ -4,12 +4,13 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use anyhow::Result;
-use clap::{CommandFactory as _, Parser};
+use clap::Parser;
 
 use crate::end_to_end::life;
+use crate::workspace::ForwardedArguments;
 use crate::{
-    bench, crd, demo, deploy, differential, docs, fuzz, help, images, release, rig, rights, servers, sim,
-    test, tidy, vocabulary,
+    bench, crd, demo, deploy, differential, docs, fuzz, images, release, rig, rights, servers, sim, test,
+    tidy, vocabulary,
 };
 
 /// Builds, tests, benchmarks and demonstrates Matriarch.
@@ -31,7 +32,7 @@ pub(crate) enum Xtask {
     /// Run the linters and the tests that are quick and deterministic, and name uncommitted files. Needs no root.
     Check,
     /// Keep one cluster on the rig through rounds of drawn operations and faults.
-    Life(life::Arguments),
+    Life(ForwardedArguments),
     /// Run a benchmark.
     Bench(bench::Arguments),
     /// Check project rules that the compiler does not check.
@@ -52,8 +53,6 @@ pub(crate) enum Xtask {
     Fuzz(fuzz::Arguments),
     /// Write the proxy's lists of PostgreSQL's built-in functions and keywords.
     Vocabulary,
-    /// Write the options that `--help` shows for benchmarks and simulators.
-    HelpTexts(help::Arguments),
     /// Build what the later layers of tests need, in this control group.
     #[command(hide = true)]
     BuildAhead {
@@ -70,11 +69,7 @@ pub(crate) enum Xtask {
 }
 
 pub(crate) fn run() -> Result<ExitCode> {
-    let arguments: Vec<_> = std::env::args_os().skip(1).collect();
-    let words: Vec<&str> = arguments.iter().filter_map(|argument| argument.to_str()).collect();
-    let Some(help) = help::requested(Xtask::command(), &words)? else { return Xtask::parse().run() };
-    print!("{help}");
-    Ok(ExitCode::SUCCESS)
+    Xtask::parse().run()
 }
 
 impl Xtask {
@@ -87,9 +82,8 @@ impl Xtask {
             Self::Test(arguments) => test::run(&arguments),
             Self::Ci => test::ci(),
             Self::Check => test::check(),
-            Self::HelpTexts(arguments) => help::write_texts(&arguments),
             Self::BuildAhead { group, scope } => test::build_ahead(&group, scope),
-            Self::Life(arguments) => life::run(&arguments),
+            Self::Life(forwarded) => life::run(&forwarded.arguments),
             Self::Bench(arguments) => bench::run(&arguments),
             Self::Tidy(arguments) => tidy::run(&arguments),
             Self::Crd(arguments) => crd::run(&arguments),
@@ -102,6 +96,18 @@ impl Xtask {
             Self::Vocabulary => vocabulary::run(),
             Self::Servers(arguments) => servers::run(&arguments),
             Self::Guest => test::packaging::cgroup_v2::run(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn help_is_left_to_the_program_that_has_the_options() {
+        for line in ["xtask life --help", "xtask bench failover -h", "xtask sim -- --help"] {
+            assert!(Xtask::try_parse_from(line.split(' ')).is_ok(), "{line}");
         }
     }
 }

@@ -69,6 +69,23 @@ pub(crate) fn program(name: &str, profile: &str) -> Result<Command> {
     executable("--bin", name, profile)
 }
 
+/// The arguments of a command that has no options of its own. All go to a program, also `--help`.
+#[derive(clap::Args)]
+#[command(disable_help_flag = true)]
+pub(crate) struct ForwardedArguments {
+    /// Passed on to the program. `--help` lists its options.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+    pub(crate) arguments: Vec<String>,
+}
+
+/// If `arguments` ask for help, replaces this process with `name task --help`. Call it before slow preparations.
+pub(crate) fn forward_help(name: &str, task: &str, arguments: &[String]) -> Result<()> {
+    if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
+        command::replace(program(name, "dev")?.args([task, "--help"]))?;
+    }
+    Ok(())
+}
+
 pub(crate) fn example(name: &str) -> Result<Command> {
     executable("--example", name, "dev")
 }

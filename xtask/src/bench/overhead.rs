@@ -9,7 +9,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 
-use crate::{checkout, images, servers};
+use crate::{checkout, images, servers, workspace};
 
 /// Configures the overhead benchmark and names the file for its results.
 #[derive(clap::Args)]
@@ -20,12 +20,14 @@ pub(crate) struct Arguments {
     /// Major version of PostgreSQL.
     #[arg(long, default_value_t = 17)]
     major: u8,
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
+    /// Passed on to the benchmark. `-- --help` lists them.
+    #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     options: Vec<String>,
 }
 
 /// Runs the benchmark. An interrupted run is resumed.
 pub(super) fn run(wanted: &Arguments, profile: &str) -> Result<ExitCode> {
+    workspace::forward_help("matriarch-bench", "overhead", &wanted.options)?;
     let program = images::programs(profile, &["matriarch-bench"])?.join("matriarch-bench");
     let servers = servers::ensure(|major| major == wanted.major)?;
     let servers = servers.first().context("there are no servers")?;

@@ -6,10 +6,11 @@ use anyhow::{Context, Result};
 
 use crate::cache::{Cache, Key};
 use crate::images::{self, Architecture, DEFAULT_MAJOR};
-use crate::packages;
 use crate::servers::{self, ServerRoot};
+use crate::{packages, workspace};
 
 pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
+    workspace::forward_help("matriarch-agent-tests", "proxy-bench", arguments)?;
     packages::ensure_installed()?;
     let cache = Cache::open()?;
     let (major, archive) =
@@ -28,7 +29,7 @@ pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     std::fs::copy(images::released_proxy()?, root.join("opt/proxy")).context("copying the proxy inside")?;
     let mut runner = ServerRoot { major, root }.runner()?;
     // The agents take no part in a transaction, so they need no optimisation.
-    runner.arg(crate::workspace::program("matriarch-agent-tests", "dev")?.get_program());
+    runner.arg(workspace::program("matriarch-agent-tests", "dev")?.get_program());
     super::run_program(
         runner.args(["proxy-bench", "--proxy=/opt/proxy", "--pgbouncer=/opt/pgbouncer"]).args(arguments),
     )

@@ -5,12 +5,12 @@ use std::process::{Command, ExitCode};
 use anyhow::Result;
 
 use crate::cache::Cache;
-use crate::checkout;
-use crate::images;
 use crate::rig::{CONTROL_PLANE_RIG, StartedRig};
+use crate::{checkout, images, workspace};
 
 /// Starts the control plane if necessary, and runs the benchmark. An interrupted run is resumed.
 pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
+    workspace::forward_help("matriarch-bench", "scale", arguments)?;
     let programs = images::programs("release", &["matriarch-bench"])?;
     let mut program = Command::new(programs.join("matriarch-bench"));
     program.current_dir(checkout::root()).arg("scale").args(arguments);

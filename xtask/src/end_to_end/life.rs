@@ -12,17 +12,12 @@ use crate::{end_to_end, workspace};
 pub(crate) const EXTRA_IMAGES: &str = "majors";
 
 /// Arguments are passed on to `matriarch-e2e life`.
-#[derive(clap::Args)]
-pub(crate) struct Arguments {
-    #[arg(trailing_var_arg = true, allow_hyphen_values = true, hide = true)]
-    arguments: Vec<String>,
-}
-
-pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
+pub(crate) fn run(arguments: &[String]) -> Result<ExitCode> {
+    workspace::forward_help("matriarch-e2e", "life", arguments)?;
     let mut program = workspace::program("matriarch-e2e", "dev")?;
     let _rig = StartedRig::unless_running(None, &[])?;
     program.envs(end_to_end::prepare(RIG_PROFILE)?).env("MATRIARCH_KEEP", "true");
     end_to_end::load_image(EXTRA_IMAGES)?;
-    let status = program.arg("life").args(&arguments.arguments).status().context("running the rounds")?;
+    let status = program.arg("life").args(arguments).status().context("running the rounds")?;
     Ok(if status.success() { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }

@@ -119,7 +119,6 @@ fn unit() -> Result<Vec<TestCase>> {
         TestCase::process("doc-tests", |_| Ok(checkout::cargo(["test", "--workspace", "--locked", "--doc"])))
             .alone(),
         TestCase::process("generated-files", |_| checkout::xtask(["crd", "--check"])).alone(),
-        TestCase::process("help-texts", |_| checkout::xtask(["help-texts", "--check"])).alone(),
     ]);
     Ok(tests)
 }
