@@ -77,10 +77,14 @@ pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<ServerRoot>> {
     Ok(servers)
 }
 
+pub(crate) fn of_major(major: u8) -> Result<ServerRoot> {
+    ensure(|it| it == major)?.pop().context("there are no servers")
+}
+
 /// Returns a root file system whose oldest server has this version. One without an image comes from conda-forge.
 pub(crate) fn ensure_source(cache: &Cache, major: u8) -> Result<PathBuf> {
     if images::debian::of_major(major).is_ok() {
-        return Ok(ensure(|it| it == major)?.pop().context("no servers")?.root);
+        return Ok(of_major(major)?.root);
     }
     ensure!(conda::is_available(), "PostgreSQL {major} comes from conda-forge: install micromamba");
     let (base, archive) =

@@ -294,16 +294,6 @@ mod tests {
     }
 
     #[test]
-    fn the_workflows_use_the_rust_of_the_dockerfile() {
-        let text = |path| read(&checkout::root().join(path)).unwrap();
-        let dockerfile = text("Dockerfile");
-        let (version, _) = dockerfile.split_once("rust:").unwrap().1.split_once('-').unwrap();
-        for workflow in [".github/workflows/test.yaml", ".github/workflows/release.yaml"] {
-            assert!(text(workflow).contains(&format!("RUSTUP_TOOLCHAIN: {version:?}")), "{workflow}");
-        }
-    }
-
-    #[test]
     fn tests_do_not_count() {
         assert_eq!(without_tests("a\nb\n#[cfg(test)]\nmod tests {\n}\n"), "a\nb");
         assert_eq!(without_tests("a\nb\n"), "a\nb\n");

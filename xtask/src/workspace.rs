@@ -81,7 +81,7 @@ pub(crate) struct ForwardedArguments {
 /// If `arguments` ask for help, replaces this process with `name task --help`. Call it before slow preparations.
 pub(crate) fn forward_help(name: &str, task: &str, arguments: &[String]) -> Result<()> {
     if arguments.iter().any(|argument| argument == "--help" || argument == "-h") {
-        command::replace(program(name, "dev")?.args([task, "--help"]))?;
+        return command::replace(program(name, "dev")?.args([task, "--help"])).map(drop);
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::servers::{self, slow_disk};
 use crate::workspace;
@@ -25,8 +25,7 @@ pub(crate) struct Arguments {
 
 pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     let program = workspace::program("matriarch-agent-tests", "dev")?;
-    let servers = servers::ensure(|major| major == wanted.major)?;
-    let mut runner = servers.first().context("there are no servers")?.runner()?;
+    let mut runner = servers::of_major(wanted.major)?.runner()?;
     // Room for the pages and the WAL of two members.
     let size = u64::from(wanted.megabytes) * 5 / 2 + 1024;
     runner.env(slow_disk::VARIABLE, format!("{size} {}", wanted.disk_rate));

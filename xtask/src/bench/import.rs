@@ -26,10 +26,9 @@ pub(crate) struct Arguments {
 pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     // No row passes through the agent, so it needs no optimisation.
     let program = workspace::program("matriarch-agent-tests", "dev")?;
-    let servers = servers::ensure(|major| major == wanted.major)?;
+    let mut runner = servers::of_major(wanted.major)?.runner()?;
     let disk = tempfile::tempdir_in(Cache::open()?.root()).context("making a directory for the servers")?;
     fs::set_permissions(&disk, Permissions::from_mode(0o1777)).context("opening it to the servers' user")?;
-    let mut runner = servers.first().context("there are no servers")?.runner()?;
     runner.env(servers::DISK, disk.path());
     runner.arg(program.get_program()).args(["import-bench", &format!("--reps={}", wanted.reps)]);
     super::run_program(runner.args(wanted.megabytes.iter().map(|size| format!("--megabytes={size}"))))

@@ -29,8 +29,7 @@ pub(crate) struct Arguments {
 pub(super) fn run(wanted: &Arguments, profile: &str) -> Result<ExitCode> {
     workspace::forward_help("matriarch-bench", "overhead", &wanted.options)?;
     let program = images::programs(profile, &["matriarch-bench"])?.join("matriarch-bench");
-    let servers = servers::ensure(|major| major == wanted.major)?;
-    let servers = servers.first().context("there are no servers")?;
+    let servers = servers::of_major(wanted.major)?;
     let out = checkout::root().join(&wanted.out);
     out.parent().map_or(Ok(()), std::fs::create_dir_all).context("making a directory for the lines")?;
     let lines = OpenOptions::new().create(true).read(true).append(true).open(&out);

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::cache::Cache;
 use crate::images::{Architecture, DEFAULT_MAJOR, pgbackrest};
@@ -11,8 +11,7 @@ use crate::{golang, servers, workspace};
 pub(super) fn run() -> Result<ExitCode> {
     // The time goes to pgBackRest and to polling, so the agent needs no optimisation.
     let (program, cache) = (workspace::program("matriarch-agent-tests", "dev")?, Cache::open()?);
-    let servers = servers::ensure(|major| major == DEFAULT_MAJOR)?;
-    let mut runner = servers.first().context("there are no servers")?.runner()?;
+    let mut runner = servers::of_major(DEFAULT_MAJOR)?.runner()?;
     runner.env(servers::PGBACKREST, pgbackrest::ensure(&cache, Architecture::HOST)?.program());
     runner.env(servers::S3_SERVER, golang::s3_server(&cache)?);
     super::run_program(runner.arg(program.get_program()).arg("sites-bench"))
