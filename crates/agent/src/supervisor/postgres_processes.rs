@@ -192,7 +192,8 @@ impl PostgresProcesses {
             // A stopped collector would use up its grace. If this fails, it is killed afterwards.
             let _ = kill_process(pid, Signal::CONT);
         }
-        let left = targets.len() + unclear + usize::from(ending.postmaster.is_some());
+        let unreadable = usize::from(all.0.unreadable.is_some());
+        let left = targets.len() + unclear + unreadable + usize::from(ending.postmaster.is_some());
         if left > 0 {
             ending.empty_scans = 0;
             return Ok(KillStatus::Left(left));
@@ -233,14 +234,14 @@ pub(crate) fn kill_from_agent(postmaster: i32) -> io::Result<usize> {
     let supervisor = std::os::unix::process::parent_id().cast_signed();
     let all = ProcessTable::list()?;
     // The supervisor may have reaped the postmaster, and its PID may be in use again.
-    if all.parent_of(postmaster) != Some(supervisor) {
+    if all.0.parent_of(postmaster) != Some(supervisor) {
         return Ok(0);
     }
     let roots = RootPids { supervisor, agent: None, postmaster: Some(postmaster) };
     kill_each(&all.select(roots, None, &[ProcessOrigin::Postmaster]))
 }
 
-fn kill_each(targets: &[(i32, processes::ProcessStat)]) -> io::Result<usize> {
+fn kill_each(targets: &[(i32, process_tree::ProcessStat)]) -> io::Result<usize> {
     let mut failed = None;
     for (pid, process) in targets {
         if let Err(error) = processes::kill(*pid, *process) {

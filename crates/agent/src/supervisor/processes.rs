@@ -4,27 +4,18 @@
 //! identifies them by their ancestors instead. A process that was started from outside (`kubectl exec`)
 //! belongs to PostgreSQL if it runs PostgreSQL's binary in PostgreSQL's working directory.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use process_tree::{ProcessStat, ProcessTree};
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct ProcessStat {
-    parent: i32,
-    /// The start time, in clock ticks since the kernel booted. PID and start time identify a process.
-    started: u64,
-    /// Whether the process is a zombie.
-    ended: bool,
-}
-
-/// All processes that the supervisor can see, by PID.
-#[derive(Debug, Default)]
-pub(super) struct ProcessTable(BTreeMap<i32, ProcessStat>);
+/// All processes that the supervisor can see.
+#[derive(Debug)]
+pub(super) struct ProcessTable(pub(super) ProcessTree);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum ProcessOrigin {
@@ -80,24 +71,11 @@ fn identity(path: &Path) -> io::Result<(u64, u64)> {
 impl ProcessTable {
     /// Reads `/proc`. Processes that end meanwhile are left out.
     pub(super) fn list() -> io::Result<Self> {
-        let mut all = BTreeMap::new();
-        for entry in fs::read_dir("/proc")? {
-            let name = entry?.file_name();
-            let Some(pid) = name.to_str().and_then(|name| name.parse().ok()) else { continue };
-            if let Some(process) = read_stat(pid) {
-                all.insert(pid, process);
-            }
-        }
-        Ok(Self(all))
-    }
-
-    pub(super) fn parent_of(&self, pid: i32) -> Option<i32> {
-        self.0.get(&pid).map(|process| process.parent)
+        ProcessTree::scan().map(Self)
     }
 
     fn origin(&self, pid: i32, roots: RootPids) -> ProcessOrigin {
-        let mut at = pid;
-        for _ in 0..=self.0.len() {
+        for at in self.0.lineage(pid) {
             if Some(at) == roots.agent {
                 return ProcessOrigin::Agent;
             }
@@ -107,10 +85,8 @@ impl ProcessTable {
             if at == roots.supervisor {
                 return ProcessOrigin::Orphan;
             }
-            match self.0.get(&at) {
-                Some(process) if process.parent == 0 => return ProcessOrigin::Outside,
-                Some(process) => at = process.parent,
-                None => return ProcessOrigin::Unclear,
+            if at == 0 {
+                return ProcessOrigin::Outside;
             }
         }
         ProcessOrigin::Unclear
@@ -126,6 +102,7 @@ impl ProcessTable {
     ) -> Vec<(i32, ProcessStat)> {
         let mut chosen: Vec<_> = self
             .0
+            .processes
             .iter()
             .filter(|(pid, process)| **pid != roots.supervisor && !process.ended)
             .filter(|(pid, _)| match self.origin(**pid, roots) {
@@ -147,7 +124,7 @@ pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     let Some(number) = Pid::from_raw(pid) else { return Ok(()) };
     let killed = match pidfd_open(number, PidfdFlags::empty()) {
         Ok(pidfd) => {
-            if read_stat(pid).is_none_or(|now| now.started != process.started) {
+            if !ProcessStat::read(pid).is_ok_and(|now| now.started == process.started) {
                 return Ok(());
             }
             pidfd_send_signal(pidfd, Signal::KILL)
@@ -161,33 +138,12 @@ pub(super) fn kill(pid: i32, process: ProcessStat) -> Result<(), Errno> {
     }
 }
 
-fn read_stat(pid: i32) -> Option<ProcessStat> {
-    parse_stat(&fs::read_to_string(format!("/proc/{pid}/stat")).ok()?)
-}
-
-/// Parses `/proc/PID/stat`. The process name in parentheses may contain any character, including parentheses.
-fn parse_stat(stat: &str) -> Option<ProcessStat> {
-    let (_, fields) = stat.rsplit_once(") ")?;
-    let mut fields = fields.split(' ');
-    let ended = matches!(fields.next()?, "Z" | "X" | "x");
-    let parent = fields.next()?.parse().ok()?;
-    let started = fields.nth(17)?.parse().ok()?;
-    Some(ProcessStat { parent, started, ended })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     fn process(parent: i32) -> ProcessStat {
-        ProcessStat { parent, started: 1, ended: false }
-    }
-
-    #[test]
-    fn a_name_cannot_forge_fields() {
-        let stat = "42 (a) S 1 (x) R 7 42 42 0 -1 4194304 1 0 0 0 5 6 0 0 20 0 1 0 98765 1000 2 3";
-        assert_eq!(parse_stat(stat), Some(ProcessStat { parent: 7, started: 98765, ended: false }));
-        assert_eq!(parse_stat("42 (x"), None);
+        ProcessStat { parent, ..ProcessStat::default() }
     }
 
     #[test]
@@ -195,7 +151,7 @@ mod tests {
         let all = ProcessTable::list().unwrap();
         let me = i32::try_from(std::process::id()).unwrap();
         let parent = i32::try_from(std::os::unix::process::parent_id()).unwrap();
-        assert_eq!(all.0[&me].parent, parent);
+        assert_eq!(all.0.parent_of(me), Some(parent));
     }
 
     /// Orphans and all descendants of the postmaster belong to PostgreSQL, even after `setsid`. The agent's
@@ -214,7 +170,8 @@ mod tests {
             (9, 0), // kubectl exec
             (10, 99),
         ];
-        let all = ProcessTable(tree.into_iter().map(|(pid, parent)| (pid, process(parent))).collect());
+        let processes = tree.into_iter().map(|(pid, parent)| (pid, process(parent))).collect();
+        let all = ProcessTable(ProcessTree { processes, unreadable: None });
         let roots = RootPids { supervisor: 1, agent: Some(2), postmaster: Some(4) };
         let pids = |origins: &[ProcessOrigin]| -> Vec<i32> {
             all.select(roots, None, origins).into_iter().map(|(pid, _)| pid).collect()

@@ -9,9 +9,7 @@
 //! `tests/sidecar/run.rs`).
 
 use std::{
-    collections::BTreeMap,
     ffi::OsString,
-    fs,
     io::{self, Read},
     os::{
         fd::{AsFd, BorrowedFd},
@@ -23,6 +21,7 @@ use std::{
 
 use ha::Instant;
 use kubernetes::clock::boottime;
+use process_tree::{ProcessStat, ProcessTree};
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     process::{
@@ -212,38 +211,8 @@ fn own_pid() -> i32 {
     i32::try_from(std::process::id()).unwrap_or(i32::MAX)
 }
 
-#[derive(Debug, Clone, Copy)]
-struct ProcStat {
-    parent: i32,
-    ended: bool,
-}
-
-fn list_descendants() -> Vec<(i32, ProcStat)> {
-    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    let all: BTreeMap<i32, ProcStat> = entries
-        .filter_map(|entry| {
-            let pid = entry.file_name().to_str()?.parse().ok()?;
-            let stat = fs::read_to_string(entry.path().join("stat")).ok()?;
-            // Split at the last `) `, because the process name in `stat` may itself contain parentheses.
-            let (_, fields) = stat.rsplit_once(") ")?;
-            let mut fields = fields.split(' ');
-            let ended = matches!(fields.next()?, "Z" | "X" | "x");
-            Some((pid, ProcStat { parent: fields.next()?.parse().ok()?, ended }))
-        })
-        .collect();
-    let descends = |pid: i32| {
-        let mut at = pid;
-        // Processes may get new parents while `/proc` is read, so `all` may contain a cycle. Bound the loop.
-        for _ in 0..=all.len() {
-            match all.get(&at) {
-                Some(process) if process.parent == own_pid() => return true,
-                Some(process) if process.parent > 0 => at = process.parent,
-                _ => return false,
-            }
-        }
-        false
-    };
-    all.iter().filter(|(pid, _)| descends(**pid)).map(|(pid, process)| (*pid, *process)).collect()
+fn list_descendants() -> Vec<(i32, ProcessStat)> {
+    ProcessTree::scan().unwrap_or_default().descendants(own_pid())
 }
 
 #[cfg(test)]

@@ -7,6 +7,8 @@
 
 use std::path::Path;
 
+use process_tree::ProcessStat;
+
 use crate::command::procfs;
 
 /// Counters that grow while the processes work.
@@ -24,7 +26,7 @@ impl ProcessWork {
         let directory = Path::new("/proc").join(pid.to_string());
         let read = |name: &str| std::fs::read_to_string(directory.join(name)).ok();
         let precise = read("schedstat").and_then(|text| text.split_whitespace().next()?.parse().ok());
-        let run_time = precise.or_else(|| ticks(&read("stat")?))?;
+        let run_time = precise.or_else(|| Some(ProcessStat::read(pid).ok()?.cpu_ticks * 10_000_000))?;
         Some(Self { run_time, bytes: read("io").map_or(0, |text| bytes(&text)) })
     }
 
@@ -62,13 +64,6 @@ impl ProcessWork {
     }
 }
 
-/// Returns user plus system time in nanoseconds. `/proc/PID/stat` has these times in fields 14 and 15, in
-/// hundredths of a second.
-fn ticks(stat: &str) -> Option<u64> {
-    let mut times = stat.rsplit_once(')')?.1.split_whitespace().skip(11).map(str::parse::<u64>);
-    Some((times.next()?.ok()? + times.next()?.ok()?) * 10_000_000)
-}
-
 fn bytes(io: &str) -> u64 {
     let counted = io.lines().filter_map(|line| line.split_once(": "));
     let moved = counted.filter(|(name, _)| matches!(*name, "rchar" | "wchar"));
@@ -81,9 +76,6 @@ mod tests {
 
     #[test]
     fn the_kernels_counters_are_read() {
-        let stat = "12 (a b) c) S 7 12 12 0 -1 4194304 100 0 0 0 250 50 0 0 20 0 1 0";
-        assert_eq!(ticks(stat), Some(3_000_000_000));
-        assert_eq!(ticks("12 (a) S 7"), None);
         assert_eq!(bytes("rchar: 100\nwchar: 20\nsyscr: 3\nread_bytes: 4096\n"), 120);
     }
 

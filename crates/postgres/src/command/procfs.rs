@@ -5,7 +5,7 @@
 
 use std::io;
 
-use rustix::io::Errno;
+use process_tree::{ProcessTree, unless_gone};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Child {
@@ -67,47 +67,19 @@ impl Child {
 /// has yet to reap it and may then start a replacement.
 pub(crate) fn children(parent: i32, cluster_name: &str) -> io::Result<Vec<Child>> {
     let mut found = Vec::new();
-    for entry in std::fs::read_dir("/proc")? {
-        let entry = entry?;
-        let Some(pid) = entry.file_name().to_str().and_then(|n| n.parse::<i32>().ok()) else { continue };
-        let Some(stat) = unless_gone(std::fs::read(entry.path().join("stat")))? else { continue };
-        let stat = String::from_utf8_lossy(&stat);
-        if parent_of(&stat) != Some(parent) {
+    for (pid, process) in ProcessTree::scan_completely()?.processes {
+        if process.parent != parent {
             continue;
         }
-        let Some(command) = unless_gone(std::fs::read(entry.path().join("cmdline")))? else { continue };
+        let Some(command) = unless_gone(std::fs::read(format!("/proc/{pid}/cmdline")))? else { continue };
         found.push(Child { pid, title: title(&command, cluster_name) });
     }
     Ok(found)
 }
 
-/// Returns `None` if the process has exited or access is denied. Other errors, such as too many open files,
-/// are passed on, because the process may still exist.
-fn unless_gone<T>(read: io::Result<T>) -> io::Result<Option<T>> {
-    let gone = |error: &io::Error| {
-        matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::PermissionDenied)
-            || Errno::from_io_error(error) == Some(Errno::SRCH)
-    };
-    match read {
-        Err(error) if gone(&error) => Ok(None),
-        read => read.map(Some),
-    }
-}
-
 /// Lists all descendants of `root`, except those that end meanwhile.
 pub(crate) fn descendants(root: i32) -> io::Result<Vec<i32>> {
-    let mut found: Vec<i32> = Vec::new();
-    let mut next = vec![root];
-    while let Some(parent) = next.pop() {
-        for child in children(parent, "")? {
-            // Reused process ids could form a cycle, so skip ids that were already seen.
-            if child.pid != root && !found.contains(&child.pid) {
-                found.push(child.pid);
-                next.push(child.pid);
-            }
-        }
-    }
-    Ok(found)
+    Ok(ProcessTree::scan_completely()?.descendants(root).into_iter().map(|(pid, _)| pid).collect())
 }
 
 /// Whether a process might be serving a client, that is, whether it holds a socket. A client backend holds
@@ -124,12 +96,6 @@ pub(crate) fn may_serve_a_client(pid: i32) -> bool {
         Ok(mut files) => files.any(|file| holds_a_socket(file).unwrap_or_else(still_there)),
         Err(error) => still_there(error),
     }
-}
-
-/// Parses the parent's pid, the fourth field of `/proc/PID/stat`. The second field is a name in parentheses
-/// that may contain spaces, so fields are counted from the closing parenthesis.
-fn parent_of(stat: &str) -> Option<i32> {
-    stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()
 }
 
 fn title(command: &[u8], cluster_name: &str) -> Option<String> {
@@ -157,7 +123,6 @@ mod tests {
         let worker = child("postgres: pg: parallel worker for PID 112 \0");
         assert!(worker.works_for(112) && !worker.works_for(12));
         assert_eq!(child("/usr/lib/postgresql/15/bin/postgres\0-D\0/v/pgdata\0").title, None);
-        assert_eq!(parent_of("12 (a b) c) S 7 12 12 0"), Some(7));
     }
 
     #[test]

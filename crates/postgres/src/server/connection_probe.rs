@@ -9,7 +9,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use rustix::process::Pid;
+use process_tree::ProcessStat;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
@@ -89,21 +89,14 @@ async fn send_ssl_request(layout: &Layout) -> io::Result<UnixStream> {
 /// # Errors
 /// If the process has ended or cannot be inspected.
 pub fn is_process_stopped(pid: u32) -> io::Result<bool> {
-    let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).ok_or(ErrorKind::InvalidInput)?;
-    let stat = std::fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero()))?;
-    Ok(state_of(&stat).ok_or(ErrorKind::InvalidData)? == 'T')
-}
-
-/// Returns the process state, the third field of `/proc/PID/stat`. The second field is a name in parentheses
-/// that may contain any character.
-fn state_of(stat: &str) -> Option<char> {
-    stat.rsplit_once(") ")?.1.chars().next()
+    Ok(ProcessStat::read(pid.cast_signed())?.stopped)
 }
 
 #[cfg(test)]
 mod tests {
     use std::path::Path;
 
+    use rustix::process::Pid;
     use tokio::net::UnixListener;
 
     use super::*;
@@ -182,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stopped_process_is_seen_stopped_and_a_name_cannot_forge_it() {
+    fn a_stopped_process_is_seen_stopped() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
         let pid = Pid::from_raw(i32::try_from(child.id()).unwrap()).unwrap();
         assert!(!is_process_stopped(child.id()).unwrap());
@@ -200,8 +193,5 @@ mod tests {
         child.kill().unwrap();
         child.wait().unwrap();
         assert!(is_process_stopped(child.id()).is_err(), "ended is not stopped");
-        assert_eq!(state_of("42 (a) T 1 (x) S 7 42"), Some('S'));
-        assert_eq!(state_of("42 (a) t 7 42"), Some('t'), "held by a debugger");
-        assert_eq!(state_of("42 (a"), None);
     }
 }
