@@ -21,6 +21,7 @@ mod vocabulary;
 
 pub(crate) use body::{Language, Strings, scan_body};
 use lexer::{Flaw, Lexer, Syntax, Token};
+pub use lexer::{Lexeme, LexemeKind};
 pub use privileged::needs_privilege;
 pub use set_config::is_durable;
 use split::Splitter;

@@ -1,4 +1,4 @@
-//! Splits users' SQL files into statements, which [`session`] runs one after the other.
+//! Splits users' SQL files into statements, which [`ScriptSession`] runs one after the other.
 //!
 //! This module splits a file as psql does, but rejects features that only psql has. Each statement is sent
 //! separately: statements that are sent together form one transaction, and `CREATE DATABASE` fails inside a
@@ -7,9 +7,11 @@
 
 use std::fmt;
 
+use ::session::sql::{Lexeme, LexemeKind};
+
 mod session;
 
-pub use session::{RunError, ScriptSession};
+pub use self::session::{RunError, ScriptSession};
 
 #[derive(Clone, PartialEq, Eq)]
 pub struct Script {
@@ -90,16 +92,6 @@ struct StatementState {
     parentheses: usize,
     /// The number of open `BEGIN ATOMIC` and `CASE` blocks in the body of a function.
     blocks: usize,
-    /// `Some` if the previous token was an `E'…'` string, which allows backslash escapes. SQL joins strings
-    /// that are separated by a line break. So if a `'…'` follows on a later line, it allows escapes too.
-    after_escapes: Option<AfterEscapes>,
-}
-
-/// Whether a line break has followed an `E'…'` string. Only a string after a line break continues it.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum AfterEscapes {
-    SameLine,
-    FurtherLine,
 }
 
 /// Four words are enough to recognize `CREATE OR REPLACE FUNCTION`.
@@ -110,22 +102,31 @@ impl<'a> Scanner<'a> {
     fn statement(&mut self) -> Result<Option<Statement>, ScriptError> {
         self.in_statement = StatementState::default();
         let mut begin = None;
-        while let Some(next) = self.rest().chars().next() {
+        while let Some(lexeme) = Lexeme::first_in(self.rest()) {
             let (from, line) = (self.at, self.line);
-            if self.skip_blank()? {
+            if !lexeme.is_closed {
+                let what = match lexeme.kind {
+                    LexemeKind::Blank => "comment",
+                    LexemeKind::QuotedName => "quoted name",
+                    LexemeKind::DollarString => "dollar-quoted text",
+                    _ => "quoted text",
+                };
+                return Err(ScriptError::Open { line, what });
+            }
+            if lexeme.text == "\\" && begin.is_none() && self.skip_restrict() {
                 continue;
             }
-            if next == ';' && self.in_statement.parentheses == 0 && self.in_statement.blocks == 0 {
-                self.advance(1);
+            self.advance(lexeme.text);
+            if lexeme.kind == LexemeKind::Blank {
+                continue;
+            }
+            if lexeme.text == ";" && self.in_statement.parentheses == 0 && self.in_statement.blocks == 0 {
                 if let Some((begin, line)) = begin.take() {
                     return Ok(Some(self.cut(begin, from, line)));
                 }
                 continue;
             }
-            if next == '\\' && begin.is_none() && self.skip_restrict() {
-                continue;
-            }
-            self.token(next)?;
+            self.token(lexeme, line)?;
             begin.get_or_insert((from, line));
         }
         Ok(begin.map(|(begin, line)| self.cut(begin, self.at, line)))
@@ -139,37 +140,9 @@ impl<'a> Scanner<'a> {
         self.text.get(self.at..).unwrap_or_default()
     }
 
-    fn advance(&mut self, bytes: usize) {
-        let passed = self.rest().get(..bytes).unwrap_or(self.rest());
-        let (lines, bytes) = (passed.matches('\n').count(), passed.len());
-        self.line += lines;
-        self.at += bytes;
-    }
-
-    /// Skips whitespace or a comment. True if there was one.
-    fn skip_blank(&mut self) -> Result<bool, ScriptError> {
-        let (rest, line) = (self.rest(), self.line);
-        let blank = rest.len() - rest.trim_start_matches([' ', '\t', '\n', '\r', '\u{b}', '\u{c}']).len();
-        if blank > 0 {
-            self.advance(blank);
-            if self.line > line
-                && let Some(after) = &mut self.in_statement.after_escapes
-            {
-                *after = AfterEscapes::FurtherLine;
-            }
-            return Ok(true);
-        }
-        if rest.starts_with("--") {
-            self.advance(rest.find('\n').unwrap_or(rest.len()));
-            return Ok(true);
-        }
-        if rest.starts_with("/*") {
-            let length = comment_length(rest).ok_or(ScriptError::Open { line, what: "comment" })?;
-            self.advance(length);
-            self.in_statement.after_escapes = None;
-            return Ok(true);
-        }
-        Ok(false)
+    fn advance(&mut self, passed: &str) {
+        self.line += passed.matches('\n').count();
+        self.at += passed.len();
     }
 
     /// Skips a `\restrict` or `\unrestrict` line. `pg_dump` writes these lines to disable psql's backslash
@@ -178,78 +151,26 @@ impl<'a> Scanner<'a> {
         let line = self.rest().lines().next().unwrap_or_default();
         let skips = line.starts_with("\\restrict ") || line.starts_with("\\unrestrict ");
         if skips {
-            self.advance(line.len());
+            self.advance(line);
         }
         skips
     }
 
-    fn token(&mut self, first: char) -> Result<(), ScriptError> {
-        let (rest, line) = (self.rest(), self.line);
-        let after_escapes = self.in_statement.after_escapes.take();
-        let mut is_word = false;
-        let length = match first {
-            '\0' => return Err(ScriptError::Nul { line }),
-            '\\' => return Err(ScriptError::Backslash { line }),
-            '\'' => {
-                let escapes = after_escapes == Some(AfterEscapes::FurtherLine);
-                self.string_length(rest, 0, escapes)?
-            }
-            'e' | 'E' if rest.get(1..).is_some_and(|rest| rest.starts_with('\'')) => {
-                self.string_length(rest, 1, true)?
-            }
-            '"' => quoted_length(rest, '"', false).ok_or(ScriptError::Open { line, what: "quoted name" })?,
-            '$' => match dollar_tag(rest) {
-                Some(tag) => {
-                    let body = rest.get(tag.len()..).unwrap_or_default();
-                    let end = body.find(tag).ok_or(ScriptError::Open { line, what: "dollar-quoted text" })?;
-                    end + 2 * tag.len()
-                }
-                None => 1,
-            },
-            '(' => {
-                self.in_statement.parentheses += 1;
-                1
-            }
-            ')' => {
-                self.in_statement.parentheses = self.in_statement.parentheses.saturating_sub(1);
-                1
-            }
-            _ if begins_name(first) => {
-                is_word = true;
-                rest.find(|next| !continues_name(next)).unwrap_or(rest.len())
-            }
-            // Letters in a number, as in 1e5, belong to the same token.
-            _ if first.is_ascii_digit() => {
-                rest.find(|next: char| !next.is_ascii_alphanumeric() && next != '_').unwrap_or(rest.len())
-            }
-            _ => first.len_utf8(),
-        };
-        let token = rest.get(..length).unwrap_or_default();
-        if token.contains('\0') {
-            return Err(ScriptError::Nul { line });
+    fn token(&mut self, token: Lexeme<'_>, line: usize) -> Result<(), ScriptError> {
+        let state = &mut self.in_statement;
+        match token.text {
+            "\\" => return Err(ScriptError::Backslash { line }),
+            "(" => state.parentheses += 1,
+            ")" => state.parentheses = state.parentheses.saturating_sub(1),
+            text if text.contains('\0') => return Err(ScriptError::Nul { line }),
+            text if token.kind == LexemeKind::Word => return self.word(text.to_ascii_lowercase(), line),
+            _ => {}
         }
-        if is_word {
-            let word = token.to_ascii_lowercase();
-            self.word(word)?;
-        } else {
-            self.in_statement.last_word.clear();
-        }
-        if matches!(first, 'e' | 'E' | '\'') && !is_word {
-            let escapes = first != '\'' || after_escapes == Some(AfterEscapes::FurtherLine);
-            self.in_statement.after_escapes = escapes.then_some(AfterEscapes::SameLine);
-        }
-        self.advance(length);
+        self.in_statement.last_word.clear();
         Ok(())
     }
 
-    fn string_length(&self, rest: &str, prefix: usize, escapes: bool) -> Result<usize, ScriptError> {
-        let string = rest.get(prefix..).unwrap_or_default();
-        let length = quoted_length(string, '\'', escapes);
-        Ok(prefix + length.ok_or(ScriptError::Open { line: self.line, what: "quoted text" })?)
-    }
-
-    fn word(&mut self, word: String) -> Result<(), ScriptError> {
-        let line = self.line;
+    fn word(&mut self, word: String, line: usize) -> Result<(), ScriptError> {
         let state = &mut self.in_statement;
         if state.words.len() < LEADING_WORDS {
             state.words.push(word.clone());
@@ -279,62 +200,6 @@ impl<'a> Scanner<'a> {
         state.last_word = word;
         Ok(())
     }
-}
-
-/// The length of the block comment at the start of `text`, including nested comments; `None` if unclosed.
-fn comment_length(text: &str) -> Option<usize> {
-    let (mut depth, mut at) = (0_usize, 0);
-    loop {
-        let rest = text.get(at..)?;
-        let next = rest.find(['/', '*'])?;
-        let rest = rest.get(next..)?;
-        at += next;
-        if rest.starts_with("/*") {
-            (depth, at) = (depth + 1, at + 2);
-        } else if rest.starts_with("*/") {
-            (depth, at) = (depth - 1, at + 2);
-            if depth == 0 {
-                return Some(at);
-            }
-        } else {
-            at += 1;
-        }
-    }
-}
-
-/// The length of the quoted string or name at the beginning of `text`; `None` if it does not end.
-fn quoted_length(text: &str, quote: char, escapes: bool) -> Option<usize> {
-    let mut letters = text.char_indices().skip(1);
-    while let Some((at, letter)) = letters.next() {
-        if letter == '\\' && escapes {
-            letters.next();
-        } else if letter == quote {
-            let after = at + 1;
-            if !text.get(after..)?.starts_with(quote) {
-                return Some(after);
-            }
-            letters.next();
-        }
-    }
-    None
-}
-
-/// The tag `$…$` at the beginning of `text`.
-fn dollar_tag(text: &str) -> Option<&str> {
-    let name = text.strip_prefix('$')?;
-    let end = name.find('$')?;
-    let name = name.get(..end)?;
-    let is_tag = name.chars().next().is_none_or(begins_name)
-        && name.chars().all(|letter| continues_name(letter) && letter != '$');
-    if is_tag { text.get(..end + 2) } else { None }
-}
-
-fn begins_name(letter: char) -> bool {
-    letter.is_ascii_alphabetic() || letter == '_' || !letter.is_ascii()
-}
-
-fn continues_name(letter: char) -> bool {
-    begins_name(letter) || letter.is_ascii_digit() || letter == '$'
 }
 
 #[cfg(test)]

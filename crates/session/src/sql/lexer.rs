@@ -270,6 +270,51 @@ impl<'a> Lexer<'a> {
     }
 }
 
+/// A token, a comment or white space, for callers that split SQL by rules of their own.
+#[derive(Debug, Clone, Copy)]
+pub struct Lexeme<'a> {
+    pub kind: LexemeKind,
+    pub text: &'a str,
+    /// False if its closing delimiter is missing.
+    pub is_closed: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LexemeKind {
+    /// White space or a comment.
+    Blank,
+    Word,
+    QuotedName,
+    String,
+    DollarString,
+    Other,
+}
+
+impl<'a> Lexeme<'a> {
+    /// The first one in `text`, with `standard_conforming_strings` on. `None` if the text is empty.
+    pub fn first_in(text: &'a str) -> Option<Self> {
+        let syntax = Syntax { standard_strings: true, ascii_safe: true, comments: true };
+        let mut lexer = Lexer::new(text.as_bytes(), syntax);
+        let mut kind = LexemeKind::Blank;
+        match lexer.rest {
+            [first, rest @ ..] if is_space(*first) => lexer.rest = rest,
+            [b'-', b'-', ..] => lexer.rest = skip_line(lexer.rest),
+            [b'/', b'*', rest @ ..] => lexer.skip_comment(rest),
+            _ => {
+                kind = match lexer.read_plain() {
+                    Token::End => return None,
+                    Token::Word(_) => LexemeKind::Word,
+                    Token::Quoted(_) => LexemeKind::QuotedName,
+                    Token::String(Literal { quote: None, .. }) => LexemeKind::DollarString,
+                    Token::String(_) => LexemeKind::String,
+                    _ => LexemeKind::Other,
+                };
+            }
+        }
+        Some(Self { kind, text: text.get(..text.len() - lexer.rest.len())?, is_closed: lexer.flaw.is_none() })
+    }
+}
+
 /// If a string goes on in a later line, returns what follows the quote that opens it again.
 pub(super) fn continuation(mut rest: &[u8]) -> Option<&[u8]> {
     let mut has_newline = false;
