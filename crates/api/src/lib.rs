@@ -70,7 +70,7 @@ pub use import::{
 pub use origin::Origin;
 pub use scalar::Scalar;
 pub use settings::MemberSettings;
-pub use size::{Size, SizeError};
+pub use size::{Size, SizeError, parse_quantity};
 
 /// The API group of every resource of this project.
 pub const GROUP: &str = "matriarch.dev";

@@ -1,4 +1,4 @@
-//! Sizes in bytes, such as `10Gi` or `1.5Gi`: Kubernetes quantities, except for forms like `100m` and `1e3`.
+//! Kubernetes quantities, and the spec's sizes such as `10Gi` or `1.5Gi`, which exclude forms like `100m` and `1e3`.
 
 use std::{fmt, str::FromStr};
 
@@ -31,6 +31,17 @@ const UNITS: [(&str, u64); 11] = [
     ("P", 1_000_000_000_000_000),
 ];
 
+/// The units that a quantity may have besides those of a size.
+const OTHER_UNITS: [(&str, f64); 5] =
+    [("n", 1e-9), ("u", 1e-6), ("m", 1e-3), ("E", 1e18), ("Ei", 1_152_921_504_606_846_976.0)];
+
+/// Parses any Kubernetes quantity, such as `1Gi`, `500m` or `1e9`.
+#[expect(clippy::cast_precision_loss, reason = "f64 holds each factor exactly")]
+pub fn parse_quantity(text: &str) -> Option<f64> {
+    let mut units = UNITS.into_iter().map(|(unit, factor)| (unit, factor as f64)).chain(OTHER_UNITS);
+    units.find_map(|(unit, factor)| Some(text.strip_suffix(unit)?.parse::<f64>().ok()? * factor))
+}
+
 /// Returns a CEL rule that checks the syntax and the minimum of a size.
 pub(crate) fn cel_at_least(least: &str) -> String {
     let syntax = r"self.matches('^[0-9]{1,15}(\\.[0-9]{1,3})?(Ki|Mi|Gi|Ti|Pi|k|M|G|T|P)?$')";
@@ -49,6 +60,12 @@ impl Size {
 
     pub const fn as_bytes(self) -> u64 {
         self.0
+    }
+
+    /// Accepts every form of a quantity, whereas `parse` accepts only the spec's sizes.
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the cast saturates")]
+    pub fn from_quantity(text: &str) -> Option<Self> {
+        parse(text).or_else(|| parse_quantity(text).map(|bytes| bytes.ceil() as u64)).map(Self)
     }
 
     pub fn to_quantity(self) -> Quantity {
@@ -140,6 +157,17 @@ mod tests {
         {
             assert_eq!(text.parse::<Size>().unwrap().as_bytes(), bytes, "{text}");
         }
+    }
+
+    #[test]
+    fn every_form_of_a_quantity_gives_a_size() {
+        let read = |text: &str| Size::from_quantity(text).map(Size::as_bytes);
+        for (text, bytes) in
+            [("1e9", 1_000_000_000), ("1E3", 1000), ("1500m", 2), ("1.001k", 1001), ("1Ei", 1 << 60)]
+        {
+            assert_eq!(read(text), Some(bytes), "{text}");
+        }
+        assert_eq!(["", "Gi", "10GB"].map(read), [None; 3]);
     }
 
     #[test]

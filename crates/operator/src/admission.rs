@@ -1,6 +1,7 @@
 //! Interprets the messages with which the API server refuses a pod. Pod Security, quotas, limit ranges and
 //! most webhooks check only pods. So the API server can accept a StatefulSet and later refuse its pods.
 
+use api::parse_quantity;
 use k8s_openapi::{
     api::core::v1::{Container, Pod},
     apimachinery::pkg::api::resource::Quantity,
@@ -74,29 +75,6 @@ fn usage(pod: &Pod, resource: &str) -> f64 {
         spec.init_containers.iter().flatten().partition(|one| one.restart_policy.is_some());
     let together = spec.containers.iter().chain(beside).map(of_container).sum::<f64>();
     before.into_iter().map(of_container).fold(together, f64::max)
-}
-
-pub(crate) fn parse_quantity(text: &str) -> Option<f64> {
-    const UNITS: [(&str, f64); 15] = [
-        ("Ki", 1024.0),
-        ("Mi", 1_048_576.0),
-        ("Gi", 1_073_741_824.0),
-        ("Ti", 1_099_511_627_776.0),
-        ("Pi", 1_125_899_906_842_624.0),
-        ("Ei", 1_152_921_504_606_846_976.0),
-        ("n", 1e-9),
-        ("u", 1e-6),
-        ("m", 1e-3),
-        ("k", 1e3),
-        ("M", 1e6),
-        ("G", 1e9),
-        ("T", 1e12),
-        ("P", 1e15),
-        ("E", 1e18),
-    ];
-    let with_unit = UNITS.iter().find_map(|(unit, factor)| Some((text.strip_suffix(unit)?, factor)));
-    let (number, factor) = with_unit.unwrap_or((text, &1.0));
-    Some(number.parse::<f64>().ok()? * factor)
 }
 
 #[cfg(test)]

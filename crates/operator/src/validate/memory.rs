@@ -87,7 +87,7 @@ pub fn find_refusal(
         return None;
     }
     let written = limits.get("memory")?.to_string();
-    let limit: Size = written.parse().ok()?;
+    let limit = Size::from_quantity(&written)?;
     let (needed, how) = surely_used(parameters, spec.postgres.is_tuned().then_some(limit));
     (needed > limit.as_bytes()).then(|| {
         format!(
@@ -111,6 +111,7 @@ fn surely_used(parameters: &BTreeMap<String, String>, tuned_for: Option<Size>) -
 /// The bytes of a container's huge pages. PostgreSQL uses pages of one size only, so the largest amount counts.
 pub(crate) fn huge_pages(resources: &ResourceRequirements) -> u64 {
     let limits = resources.limits.iter().flatten().filter(|(name, _)| name.starts_with("hugepages-"));
+    // Accepting more forms of a quantity here would change pod templates, and so restart members.
     limits.filter_map(|(_, amount)| amount.0.parse::<Size>().ok()).max().map_or(0, Size::as_bytes)
 }
 
@@ -123,7 +124,7 @@ pub(crate) fn is_buffer_size(name: &str) -> bool {
 pub(crate) fn exceeds_limit(parameters: &BTreeMap<String, String>, container: &Container) -> bool {
     let limits = container.resources.as_ref().and_then(|it| it.limits.as_ref());
     let limits = limits.filter(|it| !it.keys().any(|name| name.starts_with("hugepages-")));
-    let limit = limits.and_then(|it| it.get("memory")?.0.parse::<Size>().ok());
+    let limit = limits.and_then(|it| Size::from_quantity(&it.get("memory")?.0));
     let is_tuned = container.env.iter().flatten().any(|it| it.name == names::TUNED_VARIABLE);
     limit.is_some_and(|limit| surely_used(parameters, is_tuned.then_some(limit)).0 > limit.as_bytes())
 }
@@ -147,7 +148,7 @@ pub fn find_warning<'a>(
     }
     let (needed, how) = needed(&parameters_as_text(spec));
     let least = nodes
-        .filter_map(|(name, memory)| Some((name, memory.parse::<Size>().ok()?)))
+        .filter_map(|(name, memory)| Some((name, Size::from_quantity(memory)?)))
         .min_by_key(|(_, size)| *size);
     let (node, memory) = least.filter(|(_, memory)| needed > memory.as_bytes())?;
     Some(format!(
@@ -201,6 +202,7 @@ mod tests {
         );
         assert_eq!(refused("resources: {limits: {memory: 196Mi}}"), None, "PostgreSQL's own defaults fit");
         assert!(refused("resources: {limits: {memory: 195Mi}}").is_some());
+        assert!(refused("resources: {limits: {memory: 512m}}").is_some());
         let unlikely = "postgres: {parameters: {maintenance_work_mem: 8GB, work_mem: 1GB}}";
         assert_eq!(refused(&format!("resources: {{limits: {{memory: 512Mi}}}}\n{unlikely}")), None);
     }

@@ -5,16 +5,14 @@ use std::collections::BTreeMap;
 use api::{
     PoolRole,
     names::{self, labels, paths},
+    parse_quantity,
 };
 use k8s_openapi::{
     api::core::v1::{Container, PodTemplateSpec, ResourceRequirements},
     apimachinery::pkg::api::resource::Quantity,
 };
 
-use crate::{
-    admission::parse_quantity,
-    validate::{cluster::ValidatedCluster, pool::ValidatedPool},
-};
+use crate::validate::{cluster::ValidatedCluster, pool::ValidatedPool};
 
 const MEBIBYTE: f64 = 1_048_576.0;
 
