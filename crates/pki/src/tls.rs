@@ -13,7 +13,6 @@ use crate::{
     bundle::Bundle,
     leaf::{PEER_USAGE, PROXY_USAGE},
 };
-use proxy_verifier::ProxyClientVerifier;
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error as RustlsError,
     RootCertStore, ServerConfig, SignatureScheme,
@@ -68,10 +67,7 @@ pub fn peer_server_config(
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<ServerConfig, TlsError> {
-    let webpki = WebPkiClientVerifier::builder_with_provider(roots(bundle)?, provider())
-        .build()
-        .map_err(TlsError::Verifier)?;
-    server_config(Arc::new(PeerClientVerifier(webpki)), certificate_pem, key_pem)
+    server_config(Clients::Peers, bundle, certificate_pem, key_pem)
 }
 
 /// The agent's side of the proxy channel. It shows the member's peer certificate, and requires TLS 1.3 and a
@@ -81,7 +77,7 @@ pub fn proxy_server_config(
     peer_certificate_pem: &str,
     peer_key_pem: &str,
 ) -> Result<ServerConfig, TlsError> {
-    server_config(Arc::new(ProxyClientVerifier::new(roots(bundle)?)), peer_certificate_pem, peer_key_pem)
+    server_config(Clients::Proxies(roots(bundle)?), bundle, peer_certificate_pem, peer_key_pem)
 }
 
 /// The proxy's side of the proxy channel. It accepts only a peer certificate. Callers connect to an IP
@@ -95,15 +91,19 @@ pub fn proxy_client_config(
 }
 
 fn server_config(
-    verifier: Arc<dyn ClientCertVerifier>,
+    clients: Clients,
+    bundle: &Bundle,
     certificate_pem: &str,
     key_pem: &str,
 ) -> Result<ServerConfig, TlsError> {
+    let webpki = WebPkiClientVerifier::builder_with_provider(roots(bundle)?, provider())
+        .build()
+        .map_err(TlsError::Verifier)?;
     let (chain, key) = identity(certificate_pem, key_pem)?;
     ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(TlsError::Build)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(ClientVerifier(webpki, clients)))
         .with_single_cert(chain, key)
         .map_err(TlsError::Build)
 }
@@ -180,10 +180,17 @@ fn require_peer(certificate: &CertificateDer<'_>) -> Result<(), RustlsError> {
     if is_peer(certificate) { Ok(()) } else { Err(CertificateError::InvalidPurpose.into()) }
 }
 
+/// Whom a channel admits.
 #[derive(Debug)]
-struct PeerClientVerifier(Arc<dyn ClientCertVerifier>);
+enum Clients {
+    Peers,
+    Proxies(Arc<RootCertStore>),
+}
 
-impl ClientCertVerifier for PeerClientVerifier {
+#[derive(Debug)]
+struct ClientVerifier(Arc<dyn ClientCertVerifier>, Clients);
+
+impl ClientCertVerifier for ClientVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         self.0.root_hint_subjects()
     }
@@ -194,6 +201,9 @@ impl ClientCertVerifier for PeerClientVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, RustlsError> {
+        if let Clients::Proxies(roots) = &self.1 {
+            return proxy_verifier::verify(roots, end_entity, intermediates, now);
+        }
         let verified = self.0.verify_client_cert(end_entity, intermediates, now)?;
         require_peer(end_entity).map(|()| verified)
     }
