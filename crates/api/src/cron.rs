@@ -2,11 +2,9 @@
 
 use std::str::FromStr;
 
+use chrono::DateTime;
 use croner::parser::{CronParser, Seconds, Year};
-use croner::{CivilDate, CivilDateTime, CivilTime, CronDateTime, Resolution, Weekday};
 use jiff::Timestamp;
-use jiff::civil::DateTime;
-use jiff::tz::TimeZone;
 
 /// Why a string is not a valid cron expression.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -44,70 +42,14 @@ impl FromStr for Cron {
 impl Cron {
     /// The last occurrence at or before `now`.
     pub fn last(&self, now: Timestamp) -> Option<Timestamp> {
-        self.0.find_previous_occurrence(&Second::of(now), true).ok()?.timestamp()
+        let now = DateTime::from_timestamp_secs(now.as_second())?;
+        Timestamp::from_second(self.0.find_previous_occurrence(&now, true).ok()?.timestamp()).ok()
     }
 
     /// The first occurrence after `now`.
     pub fn next(&self, now: Timestamp) -> Option<Timestamp> {
-        self.0.find_next_occurrence(&Second::of(now), false).ok()?.timestamp()
-    }
-}
-
-/// Seconds since 1970. Implements `CronDateTime` in UTC, where no time of day is skipped or repeated.
-#[derive(Clone, Copy, Debug)]
-struct Second(i64);
-
-impl Second {
-    fn of(time: Timestamp) -> Self {
-        Self(time.as_second())
-    }
-
-    fn timestamp(self) -> Option<Timestamp> {
-        Timestamp::from_second(self.0).ok()
-    }
-
-    fn date_time(self) -> DateTime {
-        self.timestamp().unwrap_or_default().to_zoned(TimeZone::UTC).datetime()
-    }
-}
-
-impl CronDateTime for Second {
-    fn to_civil(&self) -> CivilDateTime {
-        let at = self.date_time();
-        let part = |part: i8| u32::try_from(part).unwrap_or_default();
-        let [month, day, hour, minute, second] =
-            [at.month(), at.day(), at.hour(), at.minute(), at.second()].map(part);
-        let date = CivilDate::from_parts_unchecked(at.year().into(), month, day);
-        CivilDateTime::new(date, CivilTime::from_parts_unchecked(hour, minute, second))
-    }
-
-    fn civil_weekday(&self) -> Weekday {
-        let day = self.date_time().weekday().to_sunday_zero_offset();
-        Weekday::from_days_from_sunday(u32::try_from(day).unwrap_or_default())
-    }
-
-    fn resolve_civil(&self, civil: CivilDateTime) -> Result<Resolution<Self>, croner::CronError> {
-        let part = |part: u32| i8::try_from(part).map_err(|_| croner::CronError::InvalidTime);
-        let year = i16::try_from(civil.year()).map_err(|_| croner::CronError::InvalidDate)?;
-        let at = DateTime::new(
-            year,
-            part(civil.month())?,
-            part(civil.day())?,
-            part(civil.hour())?,
-            part(civil.minute())?,
-            part(civil.second())?,
-            0,
-        );
-        let at = at.and_then(|at| at.to_zoned(TimeZone::UTC)).map_err(|_| croner::CronError::InvalidDate)?;
-        Ok(Resolution::Single(Self::of(at.timestamp())))
-    }
-
-    fn checked_add_seconds(&self, seconds: i64) -> Option<Self> {
-        self.0.checked_add(seconds).map(Self)
-    }
-
-    fn cmp_instant(&self, other: &Self) -> std::cmp::Ordering {
-        self.0.cmp(&other.0)
+        let now = DateTime::from_timestamp_secs(now.as_second())?;
+        Timestamp::from_second(self.0.find_next_occurrence(&now, false).ok()?.timestamp()).ok()
     }
 }
 

@@ -9,6 +9,7 @@ pub const MARK: &str = "matriarch: the rules of the protocol can be switched off
 static MARKED: &str = MARK;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[cfg_attr(feature = "switchable-rules", derive(strum::VariantArray))]
 pub enum Rule {
     /// A `COMMIT` in flight without a ticket has an unknown outcome.
     CommitIsUnknown,

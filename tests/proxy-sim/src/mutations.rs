@@ -4,81 +4,12 @@ use std::ops::Range;
 
 use anyhow::{Context, Result};
 use session::{Rule, Rules};
+use strum::VariantArray as _;
 
 use crate::explore::{Coverage, Plan, Violation};
 use crate::workload::FIRST_POOLED_SEED;
 
-/// Lists every rule: a new one does not compile until it is here.
-macro_rules! rules {
-    ($($rule:ident),* $(,)?) => {
-        pub const RULES: &[Rule] = &[$(Rule::$rule),*];
-        const _: fn(Rule) = |rule| match rule { $(Rule::$rule)|* => {} };
-    };
-}
-
-rules![
-    CommitIsUnknown,
-    WriteIsUnknown,
-    OpaqueIsUnknown,
-    NoAnswerTwice,
-    RunAgainOnce,
-    ReadOnlyAgain,
-    UnrepeatedReadIsUnknown,
-    LateFindingStopsRepeat,
-    WritingReadIsWrite,
-    LostBlockFails,
-    ReportLostBlock,
-    BlockStaysLost,
-    LastAnswerShowsBlock,
-    RepeatBegin,
-    SameRunEnds,
-    DirtyEnds,
-    HoldingEnds,
-    UnknownStateEnds,
-    RestoreSettings,
-    RestoreRole,
-    RestorePrepare,
-    RepeatChanges,
-    ChangesNeedCommit,
-    ReadBack,
-    ParseAgain,
-    CompareColumns,
-    ReportParameters,
-    FunctionsDirty,
-    LateFindingDirties,
-    ScanNewRun,
-    HoldUntilOpen,
-    DropOldRun,
-    HoldTimeout,
-    RollbackSucceeds,
-    RefusedCommitEndsBlock,
-    KeepFatalBack,
-    NothingInsideMessage,
-    TakeCensus,
-    FollowResets,
-    QuietBetweenTransactions,
-    DrainBetweenTransactions,
-    LimitClientBytes,
-    NotAgainWithDblink,
-    AskForVerdict,
-    WarningIsNoSuccess,
-    NothingBehindCommit,
-    WriteWithoutIdIsUnknown,
-    RememberBlockWrites,
-    NoIdAwaitsEndOfRun,
-    HistoryReachesTicket,
-    ForkAboveTicket,
-    IdBeforePromotion,
-    IdBeforeRestart,
-    RestartFollowsTicket,
-    ResetPooled,
-    KeepPinned,
-    HideUnnamed,
-    UnloggedEnds,
-    LostCommitsEnd,
-    SuspendOnlyReads,
-    ScanBeforeResume
-];
+pub const RULES: &[Rule] = Rule::VARIANTS;
 
 pub fn without(name: &str) -> Result<Rules> {
     let rule = RULES.iter().find(|rule| format!("{rule:?}") == name);

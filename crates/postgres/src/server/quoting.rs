@@ -1,5 +1,7 @@
 //! Quotes names and literals for DDL, which cannot use bind parameters.
 
+use postgres_protocol::escape::{escape_identifier, escape_literal};
+
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum IdentifierError {
     #[error("a name must not be empty")]
@@ -25,7 +27,7 @@ pub fn quote_identifier(name: &str) -> Result<String, IdentifierError> {
     if name.contains('\0') {
         return Err(IdentifierError::Nul);
     }
-    Ok(format!("\"{}\"", name.replace('"', "\"\"")))
+    Ok(escape_identifier(name))
 }
 
 /// Quotes the name of a parameter, which may have several parts, such as `app.key`.
@@ -38,10 +40,7 @@ pub fn quote_literal(text: &str) -> Result<String, IdentifierError> {
     if text.contains('\0') {
         return Err(IdentifierError::Nul);
     }
-    if text.contains('\\') {
-        return Ok(format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "''")));
-    }
-    Ok(format!("'{}'", text.replace('\'', "''")))
+    Ok(escape_literal(text).trim_start().to_owned())
 }
 
 /// Splits a list such as `search_path` into its names, as PostgreSQL does. `None` if it is malformed.

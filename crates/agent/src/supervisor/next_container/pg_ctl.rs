@@ -3,7 +3,7 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, bail};
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum PgCtlRequest {
@@ -36,27 +36,7 @@ impl PgCtlRequest {
 
 /// Splits as the shell would, to which `pg_ctl` passes these options. Nothing is expanded.
 fn split_words(text: &str) -> anyhow::Result<Vec<String>> {
-    let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
-    let mut characters = text.chars().peekable();
-    while let Some(character) = characters.next() {
-        if quote.is_none() && character.is_ascii_whitespace() {
-            words.extend(word.take());
-            continue;
-        }
-        let word = word.get_or_insert_default();
-        match (quote, character) {
-            (None, '\'' | '"') => quote = Some(character),
-            (Some(open), _) if character == open => quote = None,
-            (None, '\\') => word.extend(characters.next()),
-            (Some('"'), '\\') => {
-                word.push(characters.next_if(|next| "\"\\$`".contains(*next)).unwrap_or('\\'));
-            }
-            _ => word.push(character),
-        }
-    }
-    ensure!(quote.is_none(), "a quote in the server's options is not closed");
-    words.extend(word);
-    Ok(words)
+    shlex::split(text).context("a quote in the server's options is not closed")
 }
 
 #[cfg(test)]
