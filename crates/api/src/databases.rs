@@ -9,7 +9,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
 
-use crate::{Capability, LocaleProvider, Scalar};
+use crate::{LocaleProvider, Scalar};
 
 mod agent_interface;
 mod reserved_names;
@@ -247,21 +247,6 @@ pub struct PostgresDatabaseSpec {
 }
 
 impl PostgresRoleSpec {
-    /// The fields that are set and that older agents would ignore, with what each needs.
-    pub fn option_fields(&self) -> Vec<(&'static str, Capability)> {
-        names_of_set([
-            ("spec.createdb", Capability::ObjectOptions, self.createdb == Some(true)),
-            ("spec.connectionLimit", Capability::ObjectOptions, self.connection_limit.is_some()),
-            ("spec.parameters", Capability::ObjectOptions, !self.parameters.is_empty()),
-            ("spec.replication", Capability::ReplicationRoles, self.replication == Some(true)),
-            ("spec.createrole", Capability::Schemas, self.createrole == Some(true)),
-            ("spec.bypassrls", Capability::Schemas, self.bypassrls == Some(true)),
-            ("spec.inherit", Capability::Schemas, self.inherit == Some(false)),
-            ("spec.adminOf", Capability::EditedRights, !self.admin_of.is_empty()),
-            ("spec.parameters.role", Capability::EditedRights, self.parameters.contains_key("role")),
-        ])
-    }
-
     /// `memberOf` and `adminOf`, each role once.
     pub fn groups(&self) -> Vec<String> {
         let more = self.admin_of.iter().filter(|group| !self.member_of.contains(group));
@@ -279,29 +264,6 @@ impl PostgresRoleSpec {
         ];
         attributes.into_iter().filter(|(_, value)| *value == Some(false)).map(|(it, _)| it).collect()
     }
-}
-
-impl PostgresDatabaseSpec {
-    /// The fields that are set and that older agents would ignore, with what each needs.
-    pub fn option_fields(&self) -> Vec<(&'static str, Capability)> {
-        let has_version = self.extensions.iter().any(|extension| extension.version.is_some());
-        names_of_set([
-            ("spec.encoding", Capability::ObjectOptions, self.encoding.is_some()),
-            ("spec.locale", Capability::ObjectOptions, self.locale.is_some()),
-            ("spec.parameters", Capability::ObjectOptions, !self.parameters.is_empty()),
-            ("spec.extensions.version", Capability::ObjectOptions, has_version),
-            ("spec.connect", Capability::Schemas, self.connect.is_some()),
-            ("spec.schemas", Capability::Schemas, !self.schemas.is_empty()),
-            ("spec.grants.schemas", Capability::Schemas, self.grants.iter().any(|it| !it.schemas.is_empty())),
-            ("spec.extensionSchema", Capability::Schemas, self.extension_schema.is_some()),
-        ])
-    }
-}
-
-fn names_of_set<const N: usize>(
-    fields: [(&'static str, Capability, bool); N],
-) -> Vec<(&'static str, Capability)> {
-    fields.into_iter().filter_map(|(name, needs, is_set)| is_set.then_some((name, needs))).collect()
 }
 
 /// Who may connect: `granted` (the owner, the roles in `grants`, and those granted it by SQL) or `public`.

@@ -97,8 +97,8 @@ pub struct MemberSettings {
     /// runs in the same namespace.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub original: Option<Original>,
-    /// Whether agents write the fields that revision 5 has added to the status of backups, restores and sites. An older
-    /// operator does not ask for that, and with its definitions the API server would refuse the whole write.
+    /// Only agents of revision 5 read this. Without it, they leave doubts about backups, restores and sites out of
+    /// the status.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub report_backup_doubts: bool,
     /// If set, the first primary copies this server, unless `restore` finds backups. It stays when the cluster
@@ -130,7 +130,7 @@ pub struct MemberSettings {
     /// `spec.update.acceptCollationChangeOf`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub accept_collation_change_of: Option<String>,
-    /// `spec.logicalReplication.enabled`, from the moment that `oldest_agent` allows it.
+    /// `spec.logicalReplication.enabled`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub logical_replication: bool,
     /// `spec.site`.
@@ -160,8 +160,7 @@ pub struct ProxySettings {
     /// Like `service`, but its EndpointSlices have the port [`crate::names::ports::PROXY_READ`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub read_service: Option<String>,
-    /// Whether the leader writes `status.proxies`. An older operator does not ask for that, and with its
-    /// definitions the API server would refuse the leader's whole status.
+    /// Only agents of revision 5 read this. Without it, they do not write `status.proxies`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub report_revisions: bool,
 }

@@ -84,9 +84,6 @@ pub struct Announcement {
     /// The epoch that the sender leads. Set if the record names the sender's current life as the leader, and
     /// PostgreSQL is a primary on the record's timeline.
     pub leads: Option<Epoch>,
-    /// The epoch for which the sender is being promoted. Unused, but older agent versions send it.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub promotes: Option<Epoch>,
     /// When the sender's promotion last made progress, on the sender's clock. Only the leader sets this.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub promotion_moved_at: Option<Instant>,

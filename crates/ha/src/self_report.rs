@@ -101,7 +101,6 @@ impl Announcement {
                 .filter(|_| !decision.stands_down)
                 .filter(|record| primary.is_some_and(|p| p.timeline == record.timeline))
                 .map(|record| record.epoch),
-            promotes: None,
             promotion_moved_at: recorded_life.and(view.promotion_moved_at),
             backlog: matches!(&view.postgres, Postgres::Standby(standby) if standby.has_backlog()),
             sealing: view.sealing && !view.volume.is_late && !view.role.is_passive(),

@@ -102,7 +102,8 @@ pub struct Settings {
     pub forced: Option<Forced>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub switchover: Option<RequestedSwitchover>,
-    /// Whether all agents know the rules for logs that became shorter (§12).
+    /// Whether the rules for logs that became shorter hold (§12). The agent always sets this. Tests switch it off
+    /// to expose the rules that those would hide.
     #[serde(default)]
     pub compares_logs: bool,
 }

@@ -13,7 +13,6 @@ mod drops;
 mod failures;
 mod finalizer;
 mod login_secret;
-mod older_agents;
 mod reconcile;
 mod requests;
 mod resource;

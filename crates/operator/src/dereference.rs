@@ -29,7 +29,6 @@ pub mod leadership;
 pub mod major_upgrade;
 pub mod objects;
 pub mod obstacle;
-pub(crate) mod older_messages;
 pub mod pod_spec;
 pub mod pool_facts;
 pub mod pool_id;

@@ -21,13 +21,9 @@ const TIMEOUTS: &str = "SELECT concat_ws(' ', current_setting('wal_sender_timeou
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     cluster.writer.stop();
-    cluster.change_settings(&json!({"oldestAgent": 2}));
     let (publisher, ()) = tokio::try_join!(Publisher::start(cluster), cluster.start_both())?;
     let (first, second) = (cluster.member("pg-0"), cluster.member("pg-1"));
     subscribe(first, &publisher).await?;
-    wait_for(&first.layout, TIMEOUTS, "5s 5s 100ms").await?;
-    // From revision 4 on, a restarted leader would wait as a standby, and its workers would not run at all.
-    cluster.change_settings(&json!({"oldestAgent": 3}));
     wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
     wait_for(&second.layout, TIMEOUTS, "1min 5s 100ms").await?;
 
@@ -38,19 +34,26 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
         "a wrong warning"
     );
 
-    restart_with_unreplicated_row(cluster, &publisher, first, second, 2).await?;
-    let refusal = r#"definition of service \"matriarch\" not found"#;
-    wait_for_log(first, refusal).await?;
+    cluster.change_settings(&json!({"durability": {"whenShort": "block"}}));
+    wait_for(&first.layout, "SELECT (sync_state <> 'async')::text FROM pg_stat_replication", "true").await?;
+    replicate(&publisher, [first, second], 1).await?;
     first.kill();
-    second.start();
     // The promoted member keeps its gate closed while it has no standby. Another agent process must open it.
     cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
-    wait_for_log(second, refusal).await?;
+    wait_for_log(second, r#"definition of service \"matriarch\" not found"#).await?;
     second.kill_agent();
+    first.start();
+    cluster.wait_for_roles("the former leader as a standby", "pg-1", Some("pg-0")).await?;
+    replicate(&publisher, [first, second], 2).await?;
+
+    die_with_unreplicated_row(&publisher, second, first, 3).await?;
+    // With `block`, a restarted standby would wait for the leader's volume without a limit.
     cluster.change_settings(&json!({"durability": {"whenShort": "continue"}}));
-    publisher.insert(3).await?;
-    wait_for(&second.layout, ROWS, "{1,2,3}").await?;
-    wait_for(&second.layout, TIMEOUTS, "1min 1min 1s").await?;
+    first.start();
+    until("the failover", || cluster.status_from("pg-0").map(drop)).await?;
+    publisher.insert(4).await?;
+    wait_for(&first.layout, ROWS, "{1,2,3,4}").await?;
+    wait_for(&first.layout, TIMEOUTS, "1min 1min 1s").await?;
     ensure!(
         cluster.members.iter().all(|it| !it.log(true).contains("somebody had changed")),
         "a false report"
@@ -73,28 +76,28 @@ async fn subscribe(leader: &LocalMember, publisher: &Publisher) -> Result<()> {
     Ok(())
 }
 
-/// Afterwards both members have the row before `row`, and only the leader has `row`. Its gate stays closed.
-async fn restart_with_unreplicated_row(
-    cluster: &TestCluster,
+async fn replicate(publisher: &Publisher, members: [&LocalMember; 2], row: i32) -> Result<()> {
+    publisher.insert(row).await?;
+    for member in members {
+        wait_for(&member.layout, "SELECT max(i)::text FROM public.copied", &row.to_string()).await?;
+    }
+    Ok(())
+}
+
+/// Afterwards both members are down, and only the leader has `row`.
+async fn die_with_unreplicated_row(
     publisher: &Publisher,
     leader: &LocalMember,
     standby: &LocalMember,
     row: i32,
 ) -> Result<()> {
-    const LAST_ROW: &str = "SELECT max(i)::text FROM public.copied";
-    cluster.change_settings(&json!({"durability": {"whenShort": "block"}}));
-    publisher.insert(row - 1).await?;
-    for member in [standby, leader] {
-        wait_for(&member.layout, LAST_ROW, &(row - 1).to_string()).await?;
-    }
     standby.kill();
     publisher.insert(row).await?;
     let waits = "SELECT wait_event FROM pg_stat_activity JOIN pg_stat_subscription USING (pid)";
     wait_for(&leader.layout, waits, "SyncRep").await?;
     kill_only_postmaster(leader).await?;
     leader.kill();
-    leader.start();
-    wait_for(&leader.layout, LAST_ROW, &row.to_string()).await
+    Ok(())
 }
 
 /// The frozen supervisor leaves the orphaned worker time to confirm its row.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::settings::PostgresSettings;
-use api::{Capability, MemberSettings, SuperuserLogin};
+use api::{MemberSettings, SuperuserLogin};
 use ha::{Bootstrap, Gate, Incarnation, MemberId, Names, Upstream};
 use kubernetes::Calls;
 use postgres::command::process_work::ProcessWork;
@@ -202,9 +202,7 @@ impl Context {
     /// Upkeep applies a change after the gate has opened, so that it does not delay a failover.
     pub(crate) fn replication_timeouts(&self) -> TimeoutsFor {
         let facts = self.server.facts.get();
-        if !self.settings().is_ok_and(|it| it.oldest_agent.supports(Capability::ReplicationTimeouts)) {
-            TimeoutsFor::Members
-        } else if facts.primary_started.is_some() && facts.gate == Gate::Open {
+        if facts.primary_started.is_some() && facts.gate == Gate::Open {
             TimeoutsFor::ConsumersAndSubscriptions
         } else {
             TimeoutsFor::Consumers

@@ -124,11 +124,6 @@ impl Archiving {
             let problem = state.archive_problem.as_ref().or(state.backup_problem.as_ref());
             state.status.problem = problem.map(|problem| problem.chars().take(MAX_PROBLEM_CHARS).collect());
             state.status.gap = gaps.get(&state.status.name).cloned();
-            if !wanted.report_backup_doubts {
-                for backup in state.status.backups.iter_mut().flatten() {
-                    backup.abandoned = false;
-                }
-            }
         }
         // Standbys must keep a segment until every repository has it, so report the repository that is
         // furthest behind. If any repository's last segment is unknown, the minimum is `None`.

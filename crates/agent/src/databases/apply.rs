@@ -109,7 +109,7 @@ pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>
             }
             WantedObject::Database(database) | WantedObject::RefusedDatabase(database) => {
                 let contents = contents_of(database, &claim, namespaces, &withheld);
-                let applied = Box::pin(apply_wanted_database(
+                Box::pin(apply_wanted_database(
                     &mut session,
                     database,
                     claim,
@@ -117,11 +117,7 @@ pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>
                     scope,
                     &update_access,
                 ))
-                .await?;
-                Applied {
-                    in_extensions: applied.in_extensions.filter(|_| wanted.report_extensions),
-                    ..applied
-                }
+                .await?
             }
         });
     }

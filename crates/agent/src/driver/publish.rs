@@ -144,16 +144,13 @@ impl Driver {
             self.reporter.report_logical_slots(&wanted.cluster.uid, slots.as_deref(), view, now);
         notes.wal_switch.clone_from(&self.wal_switch.borrow());
         notes.site_hurries = site::is_partner_switching(context);
-        if wanted.proxy.as_ref().is_some_and(|proxy| proxy.report_revisions) {
+        if wanted.proxy.is_some() {
             notes.proxies = context.proxies.revisions(now);
         }
         if context.cluster_config.get().databases.is_some() {
             notes.databases = context.databases.report();
         }
-        // The definitions of an older operator refuse this field.
-        if wanted.oldest_agent.supports(api::Capability::EditedRights) {
-            notes.roles_without_resource = context.databases.roles_without_resource();
-        }
+        notes.roles_without_resource = context.databases.roles_without_resource();
         if let Some((upgrade, record)) = wanted.upgrade.as_ref().zip(crate::proxies::newest_record(view)) {
             notes.upgrade = Some(Arc::new(context.upgrade.get().into_report(upgrade, record)));
             notes.problem =

@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api::{Capability, DurabilityMode, MemberSettings, PoolRole, WhenShort};
+use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
 use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View, VolumeView};
 
 use crate::acts::context::Context;
@@ -102,7 +102,7 @@ fn protocol_settings(wanted: &MemberSettings) -> Settings {
         electable: members().filter(|(_, plan)| plan.electable).map(|(name, _)| name).collect(),
         leaving: wanted.handover_away.iter().map(|name| MemberName(name.clone())).collect(),
         paused: wanted.paused,
-        compares_logs: wanted.oldest_agent.supports(Capability::FaultyVolumes),
+        compares_logs: true,
         switchover: wanted.switchover.as_ref().map(|request| ha::RequestedSwitchover {
             epoch: ha::Epoch(request.epoch),
             to: request.to.clone().map(MemberName),

@@ -44,7 +44,6 @@ fn announcement(ordinal: u8, boot: u64) -> Announcement {
         record_generation: 0,
         condition: Condition::Standby,
         leads: None,
-        promotes: None,
         promotion_moved_at: None,
         backlog: false,
         sealing: false,

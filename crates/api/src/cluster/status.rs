@@ -82,7 +82,7 @@ pub struct PostgresClusterStatus {
     pub databases: Vec<Applied>,
 
     /// Roles that can log in and whose PostgresRole is gone, because SQL has released them or only the other
-    /// site has one. The first 256 by name. Written by the leader's agent, from revision 5 on.
+    /// site has one. The first 256 by name. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[schemars(length(max = 256))]
     pub roles_without_resource: Vec<String>,
@@ -110,12 +110,11 @@ pub struct PostgresClusterStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub wal_switch: Option<WalSwitch>,
 
-    /// With backups: what was archived when the primary last stopped without a successor. Written by its agent,
-    /// from revision 5 on.
+    /// With backups: what was archived when the primary last stopped without a successor. Written by its agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub last_stop: Option<Box<super::LastStop>>,
 
-    /// The revisions of the session proxies that the leader hears. Written by the leader's agent, from revision 3 on.
+    /// The revisions of the session proxies that the leader hears. Written by the leader's agent.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proxies: Option<ProxyRevisions>,
 
@@ -353,7 +352,7 @@ pub struct MemberStatus {
     #[schemars(length(max = 1024))]
     pub parameters_refused: Option<String>,
     /// What is refused, for programs: `Parameters`, `Hba`, `HbaSecret`, or `Settings` if that is not known.
-    /// Older agents omit it, and newer ones may add values.
+    /// Newer agents may add values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub parameters_refused_code: Option<RefusalCode>,
@@ -367,12 +366,12 @@ pub struct MemberStatus {
     #[schemars(length(max = 1024))]
     pub problem: Option<String>,
     /// The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `ElectionWaits`, `CommitsWait`, `OperationFails`,
-    /// `PostgresExits`, `NotReady`, `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
+    /// `PostgresExits`, `NotReady`, `VolumeNearlyFull` or `CollationsDiffer`. Newer agents may add values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub problem_code: Option<ProblemCode>,
-    /// What is wrong with the member's volume: `Stalled`, `IoError`, `WalDamaged` or `PagesDamaged`. Older
-    /// agents omit it, and newer ones may add values.
+    /// What is wrong with the member's volume: `Stalled`, `IoError`, `WalDamaged` or `PagesDamaged`. Newer
+    /// agents may add values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub volume_fault: Option<super::VolumeFault>,
@@ -416,6 +415,14 @@ pub struct MemberStatus {
     /// For a delayed standby: whether its replay is held, and where.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replay: Option<super::ReplayStatus>,
+}
+
+impl MemberStatus {
+    /// Which part of `spec.postgres` the member refuses, and why.
+    pub fn refusal(&self) -> Option<(RefusalCode, &str)> {
+        let why = self.parameters_refused.as_deref()?;
+        Some((self.parameters_refused_code.unwrap_or(RefusalCode::Unknown), why))
+    }
 }
 
 /// One directory of diverged WAL.
@@ -481,8 +488,8 @@ pub struct LastFailover {
     /// Why the leader changed.
     #[schemars(length(max = 256))]
     pub reason: String,
-    /// The reason, for programs: `Switchover`, `PostgresEnded`, `NotHeard`, `Forced` or `Elected`. Older
-    /// agents omit it, and newer ones may add values.
+    /// The reason, for programs: `Switchover`, `PostgresEnded`, `NotHeard`, `Forced` or `Elected`. Newer
+    /// agents may add values.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(with = "Option<String>", length(max = 64))]
     pub reason_code: Option<FailoverCode>,

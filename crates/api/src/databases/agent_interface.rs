@@ -18,7 +18,7 @@ use crate::{LocaleProvider, Scalar};
 
 /// The newest version of `databases.json`. An agent refuses a file with a higher version than it knows.
 pub const FORMAT: u32 = 2;
-/// The version without namespaces. The operator writes it until every member knows [`FORMAT`].
+/// The version without namespaces. A list that an earlier release has stored may have it.
 pub const FIRST_FORMAT: u32 = 1;
 
 /// All roles and databases of one cluster that custom resources manage.
@@ -36,18 +36,17 @@ pub struct WantedObjects {
     /// Absent in [`FIRST_FORMAT`]. The leader then stores no namespaces in PostgreSQL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub namespaces: Option<Namespaces>,
-    /// Whether the leader writes [`Applied::in_extensions`], which the definitions of older operators refuse.
+    /// Only agents of revision 5 read this. Without it, they do not write [`Applied::in_extensions`].
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub report_extensions: bool,
     /// At a standby site, the passwords that the roles would get at a takeover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub coming_passwords: Vec<ComingPassword>,
     /// The `metadata.generation` of each resource by its UID, by which the leader recognizes an edit. The leader
-    /// writes [`Applied::differences`] only for these, because the definitions of older operators refuse that field.
+    /// writes [`Applied::differences`] only for these.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub generations: BTreeMap<String, i64>,
-    /// The PostgresRoles whose spec the operator refuses. The leader only takes away what they no longer give. They
-    /// have a list of their own, because older agents would apply them in full.
+    /// The PostgresRoles whose spec the operator refuses. The leader only takes away what they no longer give.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub refused_roles: Vec<WantedRole>,
     /// The same for PostgresDatabases.

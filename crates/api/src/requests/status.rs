@@ -96,7 +96,7 @@ pub enum RequestReason {
     EpochAhead,
     /// The annotation was already there when the PostgresCluster was created.
     CreatedWithCluster,
-    /// Some member's agent does not know the request.
+    /// Some member's agent did not know the request. Only a status that an earlier release has stored has this.
     AgentTooOld,
     /// `spec.instances` is 0.
     Stopped,

@@ -3,7 +3,7 @@
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::{PromotionStep, SitePromotion, SiteStatus, SiteWarningReason};
-use crate::{Backup, Capability, PostgresCluster};
+use crate::Backup;
 
 impl SitePromotion {
     /// What the members are doing, and how far they are.
@@ -61,18 +61,6 @@ impl SiteStatus {
                  reaches no other goes on accepting writes, so keep clients away from it"
             )
         })
-    }
-}
-
-impl PostgresCluster {
-    /// Warns if a member would take over without catching up. It can overtake a member that does catch up.
-    pub fn older_agents_warning(&self) -> Option<&'static str> {
-        let oldest = self.status.as_ref()?.pinned.as_ref()?.oldest_agent;
-        (!oldest.supports(Capability::SiteCatchUp)).then_some(
-            "some members have an older agent, whose promotion ignores a repository that it cannot read, and \
-             can lose archived commits without saying so; run `kubectl matriarch restart` at this site \
-             before you ask for one",
-        )
     }
 }
 

@@ -32,8 +32,6 @@ pub struct SiteView {
     pub major: u16,
     pub creates_data: bool,
     pub departure: Option<super::Departure>,
-    /// Whether all agents know the rules for sites.
-    pub is_supported: bool,
     pub request: Option<SiteRequest>,
     /// Whether the requested promotion takes a copy as it is, although a store holds more.
     #[serde(default)]

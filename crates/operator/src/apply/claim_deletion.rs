@@ -8,7 +8,7 @@
 
 use std::net::SocketAddr;
 
-use api::{Capability, names};
+use api::names;
 use ha::{Kept, LeaderId, Record, Unconfirmed};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{
@@ -109,8 +109,6 @@ async fn find_doubt(
             "it has not read that write yet; if this lasts, check its connection to the API server".to_owned()
         }
         Ok(Err(Unconfirmed::NotLeader)) => "it has restarted; wait until a member leads again".to_owned(),
-        // An older agent does not know the question.
-        Err(_) if !cluster.choices.oldest_agent().supports(Capability::NewestRecord) => return None,
         Err(why) => why,
     };
     Some(format!("the leader {name} must confirm the record in the Lease, but {why}"))

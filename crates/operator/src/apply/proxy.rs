@@ -53,13 +53,12 @@ pub(super) async fn apply_or_remove(
     }
     super::service_account::apply(applier, cluster, service_account).await?;
     applier.apply(cluster, disruption_budget).await?;
-    if let Some(mut deployment) = deployment.clone().map(Box::new) {
-        let running = there.deployment.as_ref().filter(|_| !there.pods.is_empty());
-        let running = running.map(|it| (&it.metadata, &it.spec.template));
-        let (metadata, template) = (&mut deployment.metadata, &mut deployment.spec.template);
-        common_metadata::add_to_rolling_template(cluster, metadata, template, running);
-        applier.apply(cluster, deployment.as_ref()).await?;
-    }
+    let mut deployment = Box::new(deployment.clone());
+    let running = there.deployment.as_ref().filter(|_| !there.pods.is_empty());
+    let running = running.map(|it| (&it.metadata, &it.spec.template));
+    let (metadata, template) = (&mut deployment.metadata, &mut deployment.spec.template);
+    common_metadata::add_to_rolling_template(cluster, metadata, template, running);
+    applier.apply(cluster, deployment.as_ref()).await?;
     let announced = announce_secrets(calls, &there.pods, &observed.certificates.proxy).await;
     announced.map_err(ApplyError::failed_to("tell the session proxies of new certificates"))?;
     Ok(())

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::{
-    Capability, MemberSettings, names,
+    MemberSettings, names,
     settings::{
         ClusterIdentity, DurabilitySettings, FORMAT, FailoverSettings, MemberPlan, PoolSettings,
         PostgresSettings, ProxySettings, ServiceSettings, SettingsError,
@@ -113,8 +113,7 @@ pub fn member_settings(
         pools: cluster.observed_pools.iter().filter_map(|pool| pool_settings(cluster, pool)).collect(),
         queries: spec.monitoring.clone().unwrap_or_default().queries,
         accept_collation_change_of: spec.update.accept_collation_change_of.clone(),
-        logical_replication: spec.logical_replication.enabled
-            && cluster.members_support(Capability::LogicalReplication),
+        logical_replication: spec.logical_replication.enabled,
     }
 }
 

@@ -7,11 +7,7 @@ use serde_json::json;
 
 use super::{DesiredMembers, plan::actions::Progress};
 use crate::{
-    dereference::{
-        ObservedCluster,
-        facts::ClusterFacts,
-        major_upgrade::{ALL_CHECKS, UpgradeTarget},
-    },
+    dereference::{ObservedCluster, facts::ClusterFacts, major_upgrade::UpgradeTarget},
     digest::short_digest,
     validate::{cluster::ValidatedCluster, image_update, maintenance_windows},
 };
@@ -118,10 +114,7 @@ fn make_plan(
     obstacles.extend(obstacles::of_slots(observed, cluster));
     let preparation = if !obstacles.is_empty() {
         Preparation::Impossible
-    } else if members.progress == Progress::Settled
-        && cluster.members_support(ALL_CHECKS)
-        && are_members_prepared(&observed.facts, target)
-    {
+    } else if members.progress == Progress::Settled && are_members_prepared(&observed.facts, target) {
         Preparation::Complete
     } else {
         Preparation::UnderWay

@@ -3,7 +3,7 @@
 //! The proxies get no NetworkPolicy. They listen only on ports that every pod may reach, so a policy would
 //! close nothing, and could only open what a user's policy has closed.
 
-use api::{Capability, names};
+use api::names;
 use k8s_openapi::{
     api::{
         apps::v1::{Deployment, DeploymentSpec, DeploymentStrategy, RollingUpdateDeployment},
@@ -33,8 +33,7 @@ pub struct DesiredProxy {
     /// attached to it.
     pub service_account: ServiceAccount,
     pub disruption_budget: PodDisruptionBudget,
-    /// `None` while some member's agent cannot serve proxies.
-    pub deployment: Option<Deployment>,
+    pub deployment: Deployment,
 }
 
 /// Returns `None` without `spec.proxy`.
@@ -52,9 +51,7 @@ pub fn build(cluster: &ValidatedCluster, observed: &ObservedObjects) -> Option<D
             .map(|route| (services::proxy(cluster, &route), route)),
         service_account: service_account(cluster),
         disruption_budget: disruption_budget::one_at_a_time(cluster, name, pods),
-        deployment: cluster
-            .members_support(Capability::Proxy)
-            .then(|| deployment(cluster, proxy, image, running, may_start(observed))),
+        deployment: deployment(cluster, proxy, image, running, may_start(observed)),
     })
 }
 

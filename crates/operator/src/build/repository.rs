@@ -36,7 +36,6 @@ use crate::{
     validate::{choices::agent_image_of, cluster::ValidatedCluster},
 };
 
-const READ_ONLY_PROGRAMS_SINCE: api::AgentRevision = api::AgentRevision(5);
 const CLAIM_TEMPLATE: &str = "backups";
 /// The server and its clients present the same certificate, which has this common name.
 const COMMON_NAME: &str = "repository";
@@ -168,8 +167,8 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
     let image = agent_image_of(&member).or_else(|| of_members.image.clone());
     let install = Container { image, resources: Some(resources), ..of_members };
     // Where the kubelet's directory is `noexec`, programs run only from a read-only mount, because runc drops that
-    // flag there. A pod of an earlier release stays as it is until its image changes anyway.
-    let read_only = (cluster.choices.oldest_agent() >= READ_ONLY_PROGRAMS_SINCE).then_some(true);
+    // flag there.
+    let read_only = Some(true);
     let server = Container {
         name: "pgbackrest".to_owned(),
         command: Some(vec![

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use api::{
-    Capability, PostgresCluster,
+    PostgresCluster,
     conditions::reasons,
     databases::{Applied, Kind, Namespaces},
     names,
@@ -20,12 +20,6 @@ const MOST_NOT_ALLOWED: usize = 16;
 const SLOT_BYTES: usize = 3072;
 /// The most resources whose namespace the list names.
 const MOST_NAMED: usize = 4 * Applied::MOST;
-
-/// Whether every member's agent can do this.
-pub(super) fn members_support(cluster: &PostgresCluster, capability: Capability) -> bool {
-    let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
-    pinned.is_some_and(|pinned| pinned.oldest_agent.supports(capability))
-}
 
 pub(super) fn is_allowed(cluster: &PostgresCluster, resource: &Resource) -> bool {
     !resource.foreign
@@ -49,10 +43,7 @@ pub(super) fn refusals(
 ) -> HashMap<String, ResourceRefusal> {
     let (mut requested, mut refusals) = (RequestedNames::default(), HashMap::new());
     for resource in resources {
-        if let Err(refusal) = requested
-            .check(cluster, resource)
-            .and_then(|()| check_readable(resource))
-            .and_then(|()| check_agents(cluster, resource))
+        if let Err(refusal) = requested.check(cluster, resource).and_then(|()| check_readable(resource))
             && !resource.is_deleted()
         {
             refusals.insert(resource.uid().to_owned(), refusal);
@@ -72,24 +63,6 @@ pub(super) fn refusals(
 
 fn check_readable(resource: &Resource) -> Result<(), ResourceRefusal> {
     crate::unreadable::refusal(&resource.metadata).map(ResourceRefusal::of_invalid_spec).map_or(Ok(()), Err)
-}
-
-/// Any member can become the leader, and an older agent would report success for fields that it ignores. It
-/// could also create a database with the wrong locale, which cannot be corrected.
-fn check_agents(cluster: &PostgresCluster, resource: &Resource) -> Result<(), ResourceRefusal> {
-    let unknown = resource.option_fields.iter().filter(|(_, needs)| !members_support(cluster, *needs));
-    let unknown: Vec<_> = unknown.map(|(field, _)| *field).collect();
-    if unknown.is_empty() {
-        return Ok(());
-    }
-    let message = format!(
-        "the agent of the members of {} does not know {}, so nothing of this resource is applied; remove that, or restart \
-         the members with the annotation {} on the PostgresCluster",
-        cluster.name_any(),
-        unknown.join(", "),
-        names::labels::RESTARTED_AT
-    );
-    Err(ResourceRefusal::new(reasons::AGENT_TOO_OLD, message))
 }
 
 /// The namespaces for the list. They include those of all resources that are not in `refusals`.
@@ -156,7 +129,7 @@ fn no_room(cluster: &PostgresCluster, resource: &Resource) -> ResourceRefusal {
 
 /// Maps each requested name to the resource that requested it first.
 #[derive(Debug, Default)]
-struct RequestedNames<'a>(HashMap<(Option<&'a str>, Kind, &'a str), &'a Resource>);
+struct RequestedNames<'a>(HashMap<(&'a str, Kind, &'a str), &'a Resource>);
 
 impl<'a> RequestedNames<'a> {
     /// Records the name that the resource requests. Refuses the resource if the cluster does not allow its
@@ -180,28 +153,22 @@ impl<'a> RequestedNames<'a> {
                 names::app_secret(&cluster_name)
             )));
         }
-        // If the leader knows whose an object is, it decides between namespaces. The oldest resource need not
-        // be the right one: the object's own namespace may just have created its resource again.
-        let leader_decides = members_support(cluster, Capability::ObjectNamespaces);
-        if let Some(other) = assignee(cluster, resource).filter(|it| leader_decides && *it != namespace) {
+        if let Some(other) = assignee(cluster, resource).filter(|it| *it != namespace) {
             return refused(format!(
                 "spec.databaseAssignments of the cluster {cluster_name} gives the {} {name:?} to the namespace {other}; choose \
                  another name",
                 kind.name()
             ));
         }
-        let first = *self.0.entry((leader_decides.then_some(namespace), kind, name)).or_insert(resource);
+        // The leader decides between namespaces. The oldest resource need not be the right one: the object's
+        // own namespace may just have created its resource again.
+        let first = *self.0.entry((namespace, kind, name)).or_insert(resource);
         if first.uid() == resource.uid() {
             return Ok(());
         }
-        let effect = if first.namespace() == namespace {
-            "and the other keeps"
-        } else {
-            "but first set its deletionPolicy to Retain, because Delete can destroy"
-        };
         let (other, kind) = (format!("{}/{}", first.namespace(), first.object_name()), kind.name());
         refused(format!(
-            "{other} requests the {kind} {name:?} already; delete one of the two, {effect} the {kind}"
+            "{other} requests the {kind} {name:?} already; delete one of the two, and the other keeps the {kind}"
         ))
     }
 }

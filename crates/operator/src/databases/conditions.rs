@@ -19,8 +19,6 @@ pub(super) enum ResourceOutcome<'a> {
         /// The leader's last report on this resource. It may be about an older version of the resource.
         report: Option<&'a Applied>,
         awaited: Awaited,
-        /// The operator's own finding in place of [`Applied::unexpected_role`], which older agents lack.
-        warning: Option<String>,
         /// Further conditions for a resource that is ready.
         hints: Vec<WantedCondition>,
     },
@@ -30,7 +28,6 @@ pub(super) enum ResourceOutcome<'a> {
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Awaited {
     Leader,
-    NewerAgents,
     /// The cluster is a standby site.
     Takeover,
 }
@@ -54,7 +51,7 @@ pub(super) fn status(
             }
             (None, wanted)
         }
-        ResourceOutcome::Requested { digest, report, awaited, warning, hints } => {
+        ResourceOutcome::Requested { digest, report, awaited, hints } => {
             match report.filter(|report| report.digest == *digest) {
                 // The status holds an earlier leader's report on this request. Keep it until the current
                 // leader reports.
@@ -77,7 +74,7 @@ pub(super) fn status(
                     if applied.other_password {
                         wanted.push(other_password(name, secret.as_deref().unwrap_or_default()));
                     }
-                    if let Some(why) = applied.unexpected_role.as_ref().or(warning.as_ref()) {
+                    if let Some(why) = &applied.unexpected_role {
                         let (type_, reason) = (types::ROLE_OF_OTHER_NAMESPACE, reasons::KEPT_FROM_BEFORE);
                         wanted.push(WantedCondition::new(type_, true, reason, why));
                     }
@@ -129,10 +126,6 @@ fn waiting(resource: &Resource, cluster: &str, awaited: Awaited) -> WantedCondit
     let not_yet = format!("the leader of {cluster} has not {done} this {kind} yet");
     let message = match awaited {
         Awaited::Leader => format!("{not_yet}; it does so as soon as it accepts writes"),
-        Awaited::NewerAgents => format!(
-            "{not_yet}, because its agent is too old for that: restart the members with the annotation \
-             matriarch.dev/restarted-at on the PostgresCluster"
-        ),
         Awaited::Takeover => format!(
             "{cluster} is the standby site, and applies this resource when it takes over; until then, make \
              or change the {kind} at the active site"

@@ -1,10 +1,10 @@
 //! Decides whether a deleted resource drops its role or database. Each reconciliation decides anew, because a
 //! drop can wait for days, and its reason may end meanwhile.
 
-use api::{Capability, PostgresCluster};
+use api::PostgresCluster;
 
 use super::{
-    admission::{assignee, is_allowed, members_support},
+    admission::{assignee, is_allowed},
     resource::Resource,
 };
 
@@ -26,7 +26,7 @@ pub(super) fn fate(cluster: &PostgresCluster, deleted: &Resource, all: &[Resourc
         return ObjectFate::Claimed(format!("spec.databaseAssignments gives it to the namespace {other}"));
     }
     // A namespace that could not take the object over must not keep another team from deleting its data.
-    let is_protected = is_allowed(cluster, deleted) && members_support(cluster, Capability::ObjectNamespaces);
+    let is_protected = is_allowed(cluster, deleted);
     let successor = all
         .iter()
         .filter(|it| !it.is_deleted() && it.kind == deleted.kind && it.name == deleted.name)

@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use api::{
-    Capability, PostgresCluster, PostgresDatabase, PostgresRole,
+    PostgresCluster, PostgresDatabase, PostgresRole,
     conditions::{reasons, types},
     databases::{ClusterReference, Kind},
     names::{self, labels},
@@ -14,7 +14,7 @@ use kube::{ResourceExt as _, runtime::controller::Action};
 use kubernetes::{CallError, Calls, ErrorClass, Guarded, check_name, delete::Deletion, events::Severity};
 
 use super::{
-    admission::{is_allowed, members_support},
+    admission::is_allowed,
     conditions::{Awaited, ResourceOutcome},
     context::DatabasesContext,
     databases_secret,
@@ -141,10 +141,20 @@ impl Round<'_> {
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
             return Ok(Some(Action::await_change()));
         }
+        let oldest_agent = cluster.status.as_ref().and_then(|it| Some(it.pinned.as_ref()?.oldest_agent));
+        // Such an agent would ignore parts of the list, and report success.
+        if oldest_agent.is_some_and(|oldest| !oldest.is_supported()) {
+            let why = format!(
+                "the agents of the cluster {name} are too old for this operator, so nothing is changed in it; its \
+                 condition AgentOutdated says what to do"
+            );
+            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
+            return Ok(Some(Action::requeue(IDLE_INTERVAL)));
+        }
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));
         known.retain(|_, place| unreadable.contains(place));
-        if !unreadable.is_empty() && !self.report_unreadable(cluster, &all, &unreadable).await {
-            return Ok(Some(Action::requeue(MISSING_RIGHTS_INTERVAL)));
+        if !unreadable.is_empty() {
+            self.report_unreadable(cluster, &unreadable).await;
         }
         let existing = calls.get::<Secret>(namespace, &names::databases_secret(name)).await?;
         if let Some(secret) =
@@ -159,10 +169,8 @@ impl Round<'_> {
             return Ok(Some(Action::requeue(IDLE_INTERVAL)));
         }
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
-        // The format of the list depends on the members' agents, which the status names.
-        let knows_agents = cluster.status.as_ref().is_some_and(|status| status.pinned.is_some());
         let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, &cluster.spec));
-        let Some(address) = address.filter(|_| knows_agents) else {
+        let Some(address) = address.filter(|_| oldest_agent.is_some()) else {
             let why = format!("the cluster {name} is not set up yet; its conditions say what it waits for");
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));
@@ -245,7 +253,7 @@ impl Round<'_> {
 
     /// Reports the result of a request, or ends the deletion of its resource.
     async fn conclude(&mut self, cluster: &PostgresCluster, request: ResourceRequest) {
-        let ResourceRequest { resource, secret, digest, warning, hints } = request;
+        let ResourceRequest { resource, secret, digest, hints } = request;
         let outcome = match digest {
             Ok(digest) => {
                 let report = report_on(cluster, &resource);
@@ -257,14 +265,8 @@ impl Round<'_> {
                         return;
                     }
                 }
-                let awaited = if cluster.is_standby_site() {
-                    Awaited::Takeover
-                } else if members_support(cluster, Capability::Databases) {
-                    Awaited::Leader
-                } else {
-                    Awaited::NewerAgents
-                };
-                ResourceOutcome::Requested { digest, report, awaited, warning, hints }
+                let awaited = if cluster.is_standby_site() { Awaited::Takeover } else { Awaited::Leader };
+                ResourceOutcome::Requested { digest, report, awaited, hints }
             }
             Err(refusal) => ResourceOutcome::Refused(refusal.with_kept_rights(report_on(cluster, &resource))),
         };
@@ -284,29 +286,16 @@ impl Round<'_> {
         }
     }
 
-    /// Says that the resources of these namespaces are unknown. Returns whether the others can be forwarded.
-    async fn report_unreadable(
-        &mut self,
-        cluster: &PostgresCluster,
-        all: &[Resource],
-        which: &[String],
-    ) -> bool {
-        // An older agent would let the cluster's namespace adopt the objects of resources that the list
-        // lacks.
-        let goes_on = members_support(cluster, Capability::ObjectNamespaces);
+    /// Says that the resources of these namespaces are unknown.
+    async fn report_unreadable(&self, cluster: &PostgresCluster, which: &[String]) {
         let why = format!(
-            "the operator cannot read the roles and databases in {}, so it passes on none of {}: install it for that \
+            "the operator cannot read the roles and databases in {}, so it passes on none of them: install it for that \
              namespace, too, or remove it from spec.databaseNamespaces of {}",
             which.join(", "),
-            if goes_on { "them" } else { "this cluster" },
             self.cluster
         );
         let reason = reasons::NAMESPACE_NOT_READABLE;
         self.context.events.publish(cluster, Severity::Warning, reason, "ReadResources", &why).await;
-        if !goes_on {
-            self.refuse_all(all, reason, why).await;
-        }
-        goes_on
     }
 
     async fn report_missing_cluster(&mut self, from: &BTreeSet<String>) -> Result<(), CallError> {

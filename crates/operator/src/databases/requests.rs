@@ -4,18 +4,17 @@
 use std::collections::BTreeSet;
 
 use api::{
-    Capability, PostgresCluster, PostgresDatabase, PostgresRole,
+    PostgresCluster, PostgresDatabase, PostgresRole,
     conditions::{reasons, types},
-    databases::{FIRST_FORMAT, FORMAT, Mark, WantedDatabase, WantedObjects},
+    databases::{FORMAT, Mark, WantedDatabase, WantedObjects},
 };
 use kubernetes::{Calls, conditions::WantedCondition};
 
 use super::{
-    admission::{self, members_support},
+    admission,
     databases_secret::digest_of,
     failures::Failures,
     login_secret,
-    older_agents::{self, Restricted},
     resource::{Resource, ResourceRefusal, report_on, resources},
     role_request::RoleRequest,
 };
@@ -28,8 +27,6 @@ pub(super) struct ResourceRequest {
     pub(super) secret: Option<String>,
     /// The digest of the requested role or database, or why the resource is refused.
     pub(super) digest: Result<String, ResourceRefusal>,
-    /// Which role keeps its rights although the manifest does not name its namespace.
-    pub(super) warning: Option<String>,
     /// Conditions that say why a login with the role's Secret may fail although the role exists.
     pub(super) hints: Vec<WantedCondition>,
 }
@@ -55,26 +52,21 @@ pub(super) async fn gather_requests(
 ) -> (WantedObjects, Vec<ResourceRequest>) {
     let all = resources(roles, databases);
     let refusals = admission::refusals(cluster, &all);
-    let has_namespaces = members_support(cluster, Capability::ObjectNamespaces);
     let mut wanted = WantedObjects {
-        format: if has_namespaces { FORMAT } else { FIRST_FORMAT },
-        report_extensions: members_support(cluster, Capability::Schemas),
-        namespaces: has_namespaces.then(|| admission::namespaces(cluster, &all, &refusals)),
+        format: FORMAT,
+        report_extensions: true,
+        namespaces: Some(admission::namespaces(cluster, &all, &refusals)),
         ..WantedObjects::default()
     };
-    let withdraws = members_support(cluster, Capability::EditedRights);
     // A resource that is not admitted changes nothing at all, and takes no room in the list.
     let admitted = all.iter().filter(|resource| !refusals.contains_key(resource.uid()));
     wanted.generations =
         admitted.filter_map(|it| Some((it.uid().to_owned(), it.metadata.generation?))).collect();
     let (role_resources, database_resources) = all.split_at(roles.len());
-    let forwarded: Vec<_> = role_resources.iter().filter(|role| !refusals.contains_key(role.uid())).collect();
     let mut requests = Vec::new();
     for (role, resource) in roles.iter().zip(role_resources) {
         let mut mark = mark(cluster, resource);
-        if has_namespaces {
-            mark.own_roles = own_roles(role_resources, resource, &role.spec.groups());
-        }
+        mark.own_roles = own_roles(role_resources, resource, &role.spec.groups());
         let is_published = published.roles.iter().any(|before| before.mark.uid == resource.uid());
         let request = RoleRequest { cluster, role, resource, mark, is_published };
         let mut hints = Vec::from_iter(undeclared_database(cluster, role, resource, database_resources));
@@ -82,7 +74,7 @@ pub(super) async fn gather_requests(
             Some(refusal) => Err(refusal.clone()),
             None => request.prepare(calls, failures, address, &mut hints).await,
         };
-        if withdraws && prepared.is_err() && !refusals.contains_key(resource.uid()) {
+        if prepared.is_err() && !refusals.contains_key(resource.uid()) {
             wanted.refused_roles.push(request.as_refused());
         }
         let secret = prepared.as_ref().ok().and_then(|prepared| prepared.secret.clone());
@@ -92,40 +84,26 @@ pub(super) async fn gather_requests(
             wanted.coming_passwords.extend(prepared.coming);
             prepared.held_back.map_or(Ok(digest), Err)
         });
-        requests.push(ResourceRequest { resource: resource.clone(), secret, digest, warning: None, hints });
+        requests.push(ResourceRequest { resource: resource.clone(), secret, digest, hints });
     }
     for (database, resource) in databases.iter().zip(database_resources) {
         let request = match refusals.get(resource.uid()) {
             Some(refusal) => Err(refusal.clone()),
             None => wanted_database(cluster, role_resources, database, resource),
         };
-        if withdraws && request.is_err() && !refusals.contains_key(resource.uid()) {
+        if request.is_err() && !refusals.contains_key(resource.uid()) {
             wanted.refused_databases.push(unchecked_database(cluster, database, resource));
         }
-        let before = published.databases.iter().find(|before| before.mark.uid == resource.uid());
-        let Restricted { request, refusal, warning } = match request {
-            Ok(request) if !withdraws && older_agents::changes_owner(cluster, resource, &request, before) => {
-                older_agents::keep_owner(cluster, before)
-            }
-            Ok(request) if !has_namespaces && !resource.is_deleted() => {
-                older_agents::restrict(cluster, &forwarded, (resource, request), before)
-            }
-            Ok(request) => Restricted { request: Some(request), refusal: None, warning: None },
-            Err(refusal) => Restricted { request: None, refusal: Some(refusal), warning: None },
-        };
-        let mut digest = String::new();
-        if let Some(mut request) = request {
-            request.mark.digest.clear();
-            digest = digest_of(&request);
+        let digest = request.map(|mut request| {
+            let digest = digest_of(&request);
             request.mark.digest.clone_from(&digest);
             wanted.databases.push(request);
-        }
-        let digest = refusal.map_or(Ok(digest), Err);
+            digest
+        });
         requests.push(ResourceRequest {
             resource: resource.clone(),
             secret: None,
             digest,
-            warning,
             hints: Vec::new(),
         });
     }
@@ -209,8 +187,7 @@ fn mark(cluster: &PostgresCluster, resource: &Resource) -> Mark {
         uid: resource.uid().to_owned(),
         adopt: !resource.foreign,
         drop: resource.is_deleted(),
-        assigned: members_support(cluster, Capability::Assignments)
-            && admission::assignee(cluster, resource) == Some(resource.namespace()),
+        assigned: admission::assignee(cluster, resource) == Some(resource.namespace()),
         ..Mark::default()
     }
 }

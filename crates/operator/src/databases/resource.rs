@@ -19,8 +19,6 @@ pub(super) struct Resource {
     pub(super) drops: bool,
     /// The length of the spec as JSON, without `secretTemplate`, which the leader does not get.
     pub(super) spec_bytes: usize,
-    /// The fields of the spec that older agents would ignore.
-    pub(super) option_fields: Vec<(&'static str, api::Capability)>,
     pub(super) status: ObjectStatus,
 }
 
@@ -28,11 +26,6 @@ impl Resource {
     pub(super) fn of_role(role: &PostgresRole) -> Self {
         let forwarded = PostgresRoleSpec { secret_template: None, ..role.spec.clone() };
         let foreign = is_foreign(&role.metadata, &role.spec.cluster);
-        let mut option_fields = role.spec.option_fields();
-        // An older agent would let a team join any role.
-        if foreign && !role.spec.member_of.is_empty() {
-            option_fields.push(("spec.memberOf", api::Capability::EditedRights));
-        }
         Self {
             kind: Kind::Role,
             metadata: role.metadata.clone(),
@@ -40,7 +33,6 @@ impl Resource {
             foreign,
             drops: role.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&forwarded).unwrap_or_default().len(),
-            option_fields,
             status: role.status.clone().unwrap_or_default(),
         }
     }
@@ -53,7 +45,6 @@ impl Resource {
             foreign: is_foreign(&database.metadata, &database.spec.cluster),
             drops: database.spec.deletion_policy == DeletionPolicy::Delete,
             spec_bytes: serde_json::to_vec(&database.spec).unwrap_or_default().len(),
-            option_fields: database.spec.option_fields(),
             status: database.status.clone().unwrap_or_default(),
         }
     }

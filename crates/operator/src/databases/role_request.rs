@@ -5,7 +5,7 @@
 //! 3. The leader sets the password.
 
 use api::{
-    Capability, PostgresCluster, PostgresRole,
+    PostgresCluster, PostgresRole,
     conditions::reasons,
     databases::{ComingPassword, Mark, WantedPassword, WantedRole, group_refusal},
     names,
@@ -15,7 +15,6 @@ use kubernetes::{Calls, FieldManager, conditions::WantedCondition};
 use postgres::catalog::scram::Verifier;
 
 use super::{
-    admission::members_support,
     databases_secret::digest_of,
     failures::Failures,
     login_secret::{self, Password},
@@ -110,7 +109,7 @@ impl RoleRequest<'_> {
         let with_current =
             existing.and_then(login_secret::verifier_of).map(|it| with_verifier(it.as_str().to_owned()));
         let held = with_current.filter(|it| self.is_accepted(it)).unwrap_or_else(|| self.with_password(None));
-        let is_due = !is_new || self.is_accepted(&held) || self.cannot_ask_first();
+        let is_due = !is_new || self.is_accepted(&held);
         let there = existing.map(|_| name.clone());
         let Some(password) = (if is_due { Some(wanted) } else { current }) else {
             return Ok(PreparedRole { wanted: held, secret: there, held_back, coming });
@@ -133,9 +132,6 @@ impl RoleRequest<'_> {
         let write = calls.apply(FieldManager::OPERATOR, &secret);
         let is_written = login_secret::is_current(existing, &secret)
             || failures.attempt(resource, "write the role's Secret", write).await.is_some();
-        if !is_written && is_new && self.cannot_ask_first() && !self.is_accepted(&held) {
-            return Err(ResourceRefusal::new(reasons::WAITING, format!("the Secret {name} was not written")));
-        }
         Ok(if is_written && is_due {
             PreparedRole { wanted: with_verifier(verifier), secret: Some(name), held_back, coming }
         } else {
@@ -224,14 +220,6 @@ impl RoleRequest<'_> {
     fn is_accepted(&self, request: &WantedRole) -> bool {
         let report = report_on(self.cluster, self.resource);
         report.is_some_and(|report| report.digest == request.mark.digest && report.error.is_none())
-    }
-
-    /// If an older agent adopts a role without a password, it takes the first generated one for a change and
-    /// replaces the role's own. So it gets the password at once, unless it is known to refuse the role.
-    fn cannot_ask_first(&self) -> bool {
-        self.mark.adopt
-            && !members_support(self.cluster, Capability::ObjectNamespaces)
-            && report_on(self.cluster, self.resource).is_none_or(|report| report.error.is_none())
     }
 
     fn with_password(&self, password: Option<WantedPassword>) -> WantedRole {

@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use api::{PostgresCluster, WhenShort, names, names::labels::TEMPLATE_HASH, settings::Replay};
+use api::{PostgresCluster, ProblemCode, WhenShort, names, names::labels::TEMPLATE_HASH, settings::Replay};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, Pod, PodCondition},
@@ -26,7 +26,7 @@ use super::{
     major_upgrade::ObservedUpgrade,
     objects::ObservedObjects,
     obstacle::{self, PodObstacle},
-    older_messages, pod_spec,
+    pod_spec,
     pool_facts::{self, PoolFacts},
     pool_id::PoolId,
     references::PodRequirement,
@@ -550,7 +550,10 @@ fn member_facts(
                 age,
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),
                 recovering: report.is_some_and(|member| member.recovering),
-                keeps_failing: report.is_some_and(older_messages::keeps_failing),
+                keeps_failing: matches!(
+                    report.and_then(|it| it.problem_code),
+                    Some(ProblemCode::OperationFails | ProblemCode::PostgresExits)
+                ),
                 unscheduled: is_unscheduled(pod),
                 claim: claim_facts(observed, &pool, &seen.name),
                 keeps_diverged_wal: claim.is_some_and(|it| claims::keeps_diverged_wal(it, cluster, ready)),

@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use api::{
-    Capability, PoolRole, PostgresClusterSpec,
+    PoolRole, PostgresClusterSpec,
     conditions::{reasons, types},
     major_upgrade::{MajorUpgrade, UpgradeStep},
     names::{self, labels},
@@ -30,10 +30,6 @@ use super::{
     pool_facts::PoolFacts,
 };
 use crate::digest::short_digest;
-
-/// No check or attempt begins without this. An older agent can convert the data, but would run teams' code as
-/// superuser, and overlook the indexes that depend on the version of Unicode.
-pub const ALL_CHECKS: Capability = Capability::UntrustedCode;
 
 /// A leader that is unready for this much longer than `maxPause` is broken, and may need a change of the spec.
 const OVERDUE_AFTER: Duration = Duration::from_secs(60);

@@ -5,14 +5,13 @@ use std::{
     ops::Range,
 };
 
-use api::{Capability, Pool, PoolRole, PostgresCluster, names, settings::Replay};
+use api::{Pool, PoolRole, PostgresCluster, names, settings::Replay};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::PodSpec;
 use kube::ResourceExt as _;
 
 use super::{
-    choices::Choices, facts::template_hash, objects::ObservedObjects, pool_id::PoolId,
-    pool_objects::TakenName, replay,
+    facts::template_hash, objects::ObservedObjects, pool_id::PoolId, pool_objects::TakenName, replay,
 };
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,8 +38,6 @@ pub enum PoolState {
     Wanted,
     /// The pool is created once the cluster has data.
     AwaitsData,
-    /// The pool is created once every member has an agent that knows pools.
-    AwaitsAgent,
     /// The spec no longer has the pool.
     Removed,
     /// The pool was removed, and added again with another role. The new pool waits until the old one is gone.
@@ -135,14 +132,7 @@ fn state_of_new_pool(cluster: &str, objects: &ObservedObjects, pool: &PoolId) ->
         // The pool's members may be needed to restore a lost record.
         None => objects.claims_of(cluster, pool).next().is_some(),
     };
-    let choices = objects.templates.as_ref().and_then(Choices::from_config_map);
-    if !has_data {
-        PoolState::AwaitsData
-    } else if choices.is_some_and(|choices| choices.oldest_agent().supports(Capability::Pools)) {
-        PoolState::Wanted
-    } else {
-        PoolState::AwaitsAgent
-    }
+    if has_data { PoolState::Wanted } else { PoolState::AwaitsData }
 }
 
 /// The role in a pod's environment. `None` for the default pool.

@@ -171,7 +171,7 @@ async fn read_outline(
 pub(super) fn find_member_without_hba_secret(cluster: &api::PostgresCluster) -> Option<String> {
     cluster.spec.postgres.hba_secret.as_ref()?;
     cluster.status.as_ref()?.members.iter().find_map(|member| {
-        let (code, _) = super::older_messages::refusal(member)?;
+        let (code, _) = member.refusal()?;
         (code == api::RefusalCode::HbaSecret).then(|| member.name.clone())
     })
 }

@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::{ConfigMap, PodTemplateSpec};
 
-use super::older_messages;
-
 pub const LAST_GOOD: &str = "good.json";
 const GIVEN_UP_HASH: &str = "bad-hash";
 const GIVEN_UP_REASON: &str = "bad-why";
@@ -50,7 +48,8 @@ impl TemplateMemory {
         });
         Self {
             last_good: data.get(LAST_GOOD).and_then(|text| serde_json::from_str(text).ok()),
-            given_up: given_up.filter(|given_up| !older_messages::waited_for_a_node(&given_up.why)),
+            // An earlier release also stored a rollback for a pod that was merely waiting for a node.
+            given_up: given_up.filter(|given_up| !given_up.why.contains(": Unschedulable: ")),
         }
     }
 

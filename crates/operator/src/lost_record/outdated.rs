@@ -2,7 +2,7 @@
 //!
 //! Members refuse such a record. Deleting its Lease turns it into a lost record, which is then rebuilt.
 
-use api::{Capability, conditions::reasons, names};
+use api::{conditions::reasons, names};
 use futures::future::join_all;
 use ha::{Kept, MemberName, Record};
 use kube::ResourceExt as _;
@@ -14,7 +14,7 @@ use kubernetes::{
 use wire::{AskError, Question};
 
 use super::{NoCopyReason, addresses, ask_member, build_member_client};
-use crate::dereference::{ObservedCluster, choices::Choices};
+use crate::dereference::ObservedCluster;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RecordCheck {
@@ -48,10 +48,8 @@ async fn ask_unless_confirmed(
     record: &Record,
 ) -> Vec<Result<Kept, NoCopyReason>> {
     let ObservedCluster { cluster, objects, facts, .. } = observed;
-    let choices = objects.templates.as_ref().and_then(Choices::from_config_map);
-    let is_too_old = choices.is_some_and(|it| !it.agent_revision.supports(Capability::NewestRecord));
     // During the pause of a major upgrade, clients wait for this reconciliation, and it removes nothing.
-    if is_too_old || facts.upgrade.as_ref().is_some_and(|it| it.holds_changes) {
+    if facts.upgrade.as_ref().is_some_and(|it| it.holds_changes) {
         return Vec::new();
     }
     let Ok(client) = build_member_client(objects.certificates.peer.as_ref()) else { return Vec::new() };

@@ -65,14 +65,6 @@ pub(crate) fn amend(observed: &ObservedCluster, all: &mut Vec<WantedCondition>) 
     if let Some(report) = report {
         add_warnings(&report.warnings, all);
     }
-    if let Some(warning) = observed.cluster.older_agents_warning().filter(|_| is_standby) {
-        match all.iter_mut().find(|it| it.type_ == types::SITE_WARNING) {
-            Some(others) => others.message = format!("{}; {warning}", others.message),
-            None => {
-                all.push(WantedCondition::new(types::SITE_WARNING, true, reasons::AGENT_TOO_OLD, warning));
-            }
-        }
-    }
 }
 
 fn add_warnings(warnings: &[SiteWarning], all: &mut Vec<WantedCondition>) {

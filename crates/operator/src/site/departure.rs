@@ -6,7 +6,7 @@
 
 use api::conditions::{reasons, types};
 use api::site::{Site, SiteRemoval};
-use api::{Backup, Capability, Repository, Store};
+use api::{Backup, Repository, Store};
 use kubernetes::conditions::WantedCondition;
 
 use crate::dereference::ObservedCluster;
@@ -17,7 +17,6 @@ pub(crate) struct PendingDeparture {
     site: Box<Site>,
     backup: Backup,
     pub(crate) removal: SiteRemoval,
-    can_agents_leave: bool,
 }
 
 /// Returns `None` unless `spec.site` was removed, and the cluster has yet to leave its group.
@@ -42,12 +41,7 @@ pub(crate) fn find_pending(observed: &ObservedCluster) -> Option<PendingDepartur
         remaining_repositories: names_in(&backup, &in_spec),
         kept_repositories: names_in(&backup, &kept),
     };
-    Some(PendingDeparture {
-        site,
-        backup,
-        removal,
-        can_agents_leave: settings.oldest_agent.supports(Capability::SiteDeparture),
-    })
+    Some(PendingDeparture { site, backup, removal })
 }
 
 /// The leader must still serve, because it may have gone down just after a removal was taken back.
@@ -109,9 +103,6 @@ pub(crate) fn condition(observed: &ObservedCluster, is_spec_accepted: bool) -> O
 fn explain_wait(observed: &ObservedCluster, pending: &PendingDeparture) -> String {
     if !observed.facts.leadership.accepts_writes() {
         return "that needs a running primary".to_owned();
-    }
-    if !pending.can_agents_leave {
-        return "that needs newer agents, so run `kubectl matriarch restart`".to_owned();
     }
     let is_failing = |name: &&String| {
         observed.cluster.site_status().is_some_and(|site| {

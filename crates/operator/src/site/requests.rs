@@ -85,13 +85,10 @@ pub(crate) fn promote(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> 
         return Some(Verdict::new(Reason::Paused, message));
     }
     let reported = cluster.site_status().and_then(|site| site.promotion_of(request.epoch));
-    let mut message = reported.map_or_else(
+    let message = reported.map_or_else(
         || "the members replay what the repositories have, and the best copy then takes over".to_owned(),
         SitePromotion::describe_progress,
     );
-    if let Some(warning) = cluster.older_agents_warning() {
-        message = format!("{message}; {warning}");
-    }
     Some(Verdict::new(Reason::InProgress, message).with(request.order()))
 }
 

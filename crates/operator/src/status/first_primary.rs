@@ -4,7 +4,7 @@ use api::conditions::{reasons, types};
 use kubernetes::conditions::WantedCondition;
 
 use super::{conditions::describe, import, inputs::StatusInputs, passwords};
-use crate::dereference::{obstacle::PodObstacle, older_messages};
+use crate::dereference::obstacle::PodObstacle;
 
 /// The condition `Ready` while the cluster has no data yet. There is no leader to summarize problems, so the
 /// message lists the problems of all members. If there are none, it says how far they have come.
@@ -17,7 +17,7 @@ pub(super) fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     let reported = inputs.reported_members().iter();
     let reported: Vec<_> = reported
         .filter(|member| Some(member.name.as_str()) != importer)
-        .filter_map(|member| Some((member.name.as_str(), older_messages::problem(member)?)))
+        .filter_map(|member| Some((member.name.as_str(), member.problem.clone()?)))
         .chain(failed_import)
         .collect();
     let reported = reported.iter().map(|(pod, problem)| (Some(*pod), problem.as_str()));

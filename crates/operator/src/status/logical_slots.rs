@@ -1,7 +1,7 @@
 //! The condition `LogicalSlotsProtected`, and what `SpecValid` says about logical slots.
 
 use api::{
-    Capability, DurabilityMode, LogicalSlotStatus, PostgresCluster,
+    DurabilityMode, LogicalSlotStatus, PostgresCluster,
     conditions::{reasons, types::LOGICAL_SLOTS_PROTECTED},
 };
 use kubernetes::conditions::WantedCondition;
@@ -28,10 +28,6 @@ pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
         return no(reasons::LOGICAL_SLOT_LOST, message);
     }
     let choices = inputs.choices.as_ref();
-    if choices.is_some_and(|it| !it.oldest_agent().supports(Capability::LogicalReplication)) {
-        let message = "logicalReplication takes effect when all members are ready with the new agent; see the condition AgentOutdated";
-        return no(reasons::AGENT_TOO_OLD, message.to_owned());
-    }
     let Some(slots) = of_current_leader(inputs.observed) else {
         let message = "no current leader has reported its logical slots";
         return Some(WantedCondition::unknown(LOGICAL_SLOTS_PROTECTED, reasons::UNKNOWN, message));

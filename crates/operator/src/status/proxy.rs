@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use api::{
-    Capability,
     conditions::{reasons, types},
     names::{self, ports},
 };
@@ -42,15 +41,6 @@ pub(super) fn proxy_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> 
     };
     if cluster.spec.instances == 0 {
         return no(reasons::STOPPED, "spec.instances is 0, so no proxy is needed");
-    }
-    if proxy.deployment.is_none()
-        && inputs.choices.as_ref().is_some_and(|it| !it.oldest_agent().supports(Capability::Proxy))
-        && unapplied.is_none()
-    {
-        return no(
-            reasons::AGENT_TOO_OLD,
-            "the proxies start when all members are ready with an agent that can serve them; see the condition AgentOutdated",
-        );
     }
     let serving = proxy.pods.iter().filter(|pod| is_serving(proxy, pod)).count();
     let is_complete = i32::try_from(serving).is_ok_and(|serving| serving >= spec.replicas);

@@ -11,7 +11,6 @@ use api::{
 use kubernetes::{conditions::WantedCondition, record::RecordRead};
 
 use super::inputs::StatusInputs;
-use crate::dereference::older_messages;
 
 /// Repeats the first of `conditions` that needs a user, or else the first that is worth waiting for.
 pub(super) fn summarise(
@@ -70,7 +69,8 @@ fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'
 fn are_current_parameters_refused(inputs: &StatusInputs<'_>) -> bool {
     inputs.reported_members().iter().any(|member| {
         member.observed_generation >= inputs.observed.cluster.metadata.generation
-            && older_messages::refusal(member)
+            && member
+                .refusal()
                 .is_some_and(|(code, _)| code != RefusalCode::HbaSecret && !inputs.is_left_to_upgrade(code))
     })
 }

@@ -2,10 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{
-    Capability,
-    conditions::{reasons, types::SURVIVES_ZONE_LOSS},
-};
+use api::conditions::{reasons, types::SURVIVES_ZONE_LOSS};
 use kubernetes::{conditions::WantedCondition, nodes::ZONE};
 
 use super::inputs::StatusInputs;
@@ -52,8 +49,6 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
         "wait until the leader has changed its synchronous standbys"
     } else if !is_wanted {
         "write spec.durability.acrossZones: true, or give each member a zone of its own"
-    } else if inputs.choices.as_ref().is_some_and(|it| !it.oldest_agent().supports(Capability::AcrossZones)) {
-        "durability.acrossZones needs a newer agent, see the condition AgentOutdated"
     } else {
         "the leader has not applied durability.acrossZones yet; if that lasts, see the conditions SpecValid and Degraded"
     };

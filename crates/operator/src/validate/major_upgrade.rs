@@ -5,7 +5,7 @@
 //!
 //! A CEL rule cannot check that accepted risks belong to the present upgrade, because it sees no annotations.
 
-use api::{Capability, PostgresCluster, PostgresClusterSpec, names};
+use api::{PostgresCluster, PostgresClusterSpec, names};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kube::ResourceExt as _;
 
@@ -20,7 +20,7 @@ use crate::{
     dereference::{
         ObservedCluster,
         choices::Choices,
-        major_upgrade::{ALL_CHECKS, ObservedUpgrade, UpgradeStage, UpgradeTarget},
+        major_upgrade::{ObservedUpgrade, UpgradeStage, UpgradeTarget},
     },
 };
 
@@ -144,17 +144,11 @@ pub(super) fn endangers_slots(observed: &ObservedCluster, choices: &Choices) -> 
     may_have_slots && (leader_lacks_next || observed.sets_with_next(target).is_empty())
 }
 
-pub(super) fn has_next_container(observed: &ObservedCluster) -> bool {
-    observed.facts.upgrade.as_ref().is_some_and(|it| !observed.sets_with_next(&it.target).is_empty())
-}
-
 impl ValidatedCluster {
     /// The upgrade for which pods should have the container `next` now.
     pub fn upgrade_to_prepare(&self) -> Option<&UpgradeTarget> {
         let target = self.choices.pending_upgrade().filter(|target| target.request(&self.spec).is_some());
-        // What an earlier operator has rolled out stays, because an upgrade of the operator replaces no pod.
-        let needed = if self.has_next_container { Capability::MajorUpgrade } else { ALL_CHECKS };
-        target.filter(|_| self.members_support(needed) && !self.upgrade_endangers_slots)
+        target.filter(|_| !self.upgrade_endangers_slots)
     }
 
     /// Says that a cancellation came after the commit. The rest of the spec still applies.

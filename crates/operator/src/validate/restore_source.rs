@@ -161,7 +161,7 @@ const NO_REPOSITORY: &str = "backs up to no such repository; see its spec.backup
 const NO_BACKUP: &str = "has not reported a backup; see its condition BackupHealthy";
 const NO_STORE: &str = "is the standby site, and shares no such repository with the active site; name an \
     object store of its spec.backup";
-const NO_DIRECTORY: &str = "is the standby site, and its agents are too old to report where the backups are; \
+const NO_DIRECTORY: &str = "is the standby site, and has not reported where the backups are; \
     set bootstrap.restore.clusterUid to status.backup.clusterUid of the active site";
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use std::{net::Ipv4Addr, sync::Arc};
 
-use api::{AgentRevision, names};
+use api::names;
 use ha::{Kept, Record};
 use http::Method;
 use k8s_openapi::{ByteString, api::core::v1::Secret};
@@ -136,7 +136,7 @@ async fn s6_a_reclone_deletes_the_claim_of_a_running_pod_only_if_record_and_pod_
     }
 }
 
-/// Plays the agent of `pg-0` on a loopback address. Without a `reply`, it hangs up as an older agent does.
+/// Plays the agent of `pg-0` on a loopback address. Without a `reply`, it hangs up.
 async fn play_leader(observed: &mut ObservedObjects, reply: Option<RecordReply>) {
     let now = jiff::Timestamp::now();
     let authority = pki::Authority::create("pg", now).unwrap();
@@ -171,7 +171,7 @@ fn write(generation: u64) -> Value {
 }
 
 /// Tries to delete a bound claim because of write 5 of the record, while the Lease holds the write `in_lease`.
-async fn delete_bound(revision: u32, in_lease: u64, reply: Option<RecordReply>) -> ClaimOutcome {
+async fn delete_bound(in_lease: u64, reply: Option<RecordReply>) -> ClaimOutcome {
     let (calls, requests) = fake_api(move |request| match request.uri().path().rsplit('/').next() {
         Some("pg") => (200, lease(&write(in_lease))),
         Some("pg-2") => (200, pod("uid-2", None)),
@@ -181,8 +181,7 @@ async fn delete_bound(revision: u32, in_lease: u64, reply: Option<RecordReply>) 
         "resourceVersion": "9"}, "spec": {"volumeName": "volume"}, "status": {"phase": "Bound"}});
     let mut observed = ObservedObjects { record: record(&write(5)), claims: vec![parse(claim)], ..nothing() };
     play_leader(&mut observed, reply).await;
-    let mut cluster = accepted("");
-    cluster.choices.agent_revision = AgentRevision(revision);
+    let cluster = accepted("");
     let claim =
         ClaimDeletion { name: "pgdata-pg-2".into(), uid: "claim-2".into(), cause: Cause::Unschedulable };
     let pod = PodDeletion { pod: "pg-2".to_owned(), uid: "uid-2".to_owned(), why: String::new() };
@@ -211,26 +210,16 @@ async fn s6_a_volume_is_deleted_only_if_the_leader_confirms_the_record() {
         }
     };
     let says = |kept| Some(RecordReply { kept: Some(kept) });
-    assert_eq!(Box::pin(delete_bound(3, 5, says(knows(5)))).await, ClaimOutcome::Deleted);
-    assert_eq!(
-        Box::pin(delete_bound(2, 5, None)).await,
-        ClaimOutcome::Deleted,
-        "an older agent cannot answer"
-    );
-    assert_eq!(
-        Box::pin(delete_bound(3, 6, says(knows(6)))).await,
-        ClaimOutcome::Changed,
-        "an ordinary write"
-    );
-    for (revision, reply, words) in [
-        (3, says(knows(6)), "restored from a backup"),
-        (2, says(knows(6)), "restored from a backup"),
-        (3, says(knows(4)), "has not read"),
-        (3, says(Kept { boot: ha::Boot(987), ..knows(5) }), "has restarted"),
-        (3, Some(RecordReply { kept: None }), "stalled"),
-        (3, None, "NetworkPolicies let the operator reach port 8009"),
+    assert_eq!(Box::pin(delete_bound(5, says(knows(5)))).await, ClaimOutcome::Deleted);
+    assert_eq!(Box::pin(delete_bound(6, says(knows(6)))).await, ClaimOutcome::Changed, "an ordinary write");
+    for (reply, words) in [
+        (says(knows(6)), "restored from a backup"),
+        (says(knows(4)), "has not read"),
+        (says(Kept { boot: ha::Boot(987), ..knows(5) }), "has restarted"),
+        (Some(RecordReply { kept: None }), "stalled"),
+        (None, "NetworkPolicies let the operator reach port 8009"),
     ] {
-        let outcome = Box::pin(delete_bound(revision, 5, reply)).await;
+        let outcome = Box::pin(delete_bound(5, reply)).await;
         assert!(
             matches!(&outcome, ClaimOutcome::Unconfirmed(why) if why.contains(words)),
             "{words}: {outcome:?}"

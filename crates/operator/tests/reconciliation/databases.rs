@@ -448,25 +448,3 @@ async fn a_role_that_was_not_passed_on_for_a_while_comes_back_with_the_same_veri
     server.reconcile().await;
     assert_eq!(server.wanted().roles, before);
 }
-
-#[tokio::test]
-async fn an_older_agent_keeps_its_list_while_a_namespace_is_unreadable() {
-    let server = shop();
-    server.set_agents(AgentRevision(1));
-    server.reconcile().await;
-    let before = server.wanted();
-    server.put("postgresroles/new", json!({"spec": {"cluster": {"name": "pg"}}}));
-    let mut cluster = server.get("postgresclusters/pg").unwrap();
-    cluster["spec"]["databaseNamespaces"] = json!([CLOSED]);
-    server.put("postgresclusters/pg", cluster.clone());
-    assert!(server.reconcile().await.is_some(), "rights may be given later");
-    for key in ["postgresroles/orders", "postgresroles/new", "postgresdatabases/orders"] {
-        let (reason, message) = server.ready(key);
-        assert!(reason == "NamespaceNotReadable" && message.contains(CLOSED), "{key}: {reason}: {message}");
-    }
-    assert_eq!(server.wanted(), before);
-    cluster["spec"]["databaseNamespaces"] = json!([]);
-    server.put("postgresclusters/pg", cluster);
-    server.reconcile().await;
-    assert_eq!(server.wanted().roles.len(), 2);
-}

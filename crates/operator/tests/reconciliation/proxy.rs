@@ -34,7 +34,7 @@ fn desired(cluster: &PostgresCluster, objects: &ObservedObjects, defaults: &Defa
 }
 
 fn deployment(spec: &str, objects: &ObservedObjects, defaults: &Defaults) -> Option<Deployment> {
-    desired(&with_spec(spec), objects, defaults).proxy.unwrap().deployment
+    desired(&with_spec(spec), objects, defaults).proxy.map(|proxy| proxy.deployment)
 }
 
 fn with_data(objects: ObservedObjects) -> ObservedObjects {
@@ -130,16 +130,8 @@ fn k12_pools_come_and_go_without_replacing_proxies() {
 }
 
 #[test]
-fn the_proxy_changes_no_member_and_waits_for_older_ones() {
+fn the_proxy_changes_no_member() {
     assert_eq!(default_template(&accepted(PROXY)), default_template(&accepted("")));
-    let mut older = accepted("");
-    (older.choices.agent_image, older.choices.agent_revision) =
-        ("registry.test/matriarch:0".to_owned(), AgentRevision(1));
-    let running = with_data(rolled_out(&older));
-    assert_eq!(deployment(PROXY, &running, &defaults()), None);
-    assert!(condition(PROXY, &running).starts_with("False AgentTooOld"));
-    let observed = observed_at(Timestamp::now(), &with_spec(PROXY), &running);
-    assert_eq!(validate(&observed, &defaults()).cluster.unwrap().choices.agent_image, defaults().agent_image);
 }
 
 #[test]

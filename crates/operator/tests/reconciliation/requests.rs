@@ -1,7 +1,7 @@
 //! Tests what the operator does for each request, and what it reports.
 
 use api::{
-    AgentRevision, PostgresCluster, PostgresClusterStatus,
+    PostgresCluster, PostgresClusterStatus,
     names::labels,
     requests::{Promote, Reclone, Request, RequestReason as Reason, Restart, RotateCa, Switchover},
 };
@@ -162,19 +162,6 @@ fn a_refused_switchover_does_not_run_when_its_epoch_comes() {
     it.expect_idle(Reason::EpochAhead, "");
     it.lead(0, 4);
     it.expect_idle(Reason::EpochAhead, "remove the annotation");
-}
-
-#[test]
-fn a_switchover_is_refused_while_a_member_has_a_released_agent() {
-    for revision in [0, 1] {
-        let mut old = accepted("");
-        (old.choices.agent_image, old.choices.agent_revision) =
-            ("registry.test/matriarch:0".into(), AgentRevision(revision));
-        let mut it = Fixture::asking::<Switchover>(TO_PG_1);
-        let ObservedObjects { stateful_set, templates, .. } = rolled_out(&old);
-        (it.objects.stateful_set, it.objects.templates) = (stateful_set, templates);
-        assert_eq!(it.expect(Reason::AgentTooOld, labels::RESTARTED_AT).settings.switchover, None);
-    }
 }
 
 #[test]

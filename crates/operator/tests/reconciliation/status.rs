@@ -372,7 +372,9 @@ fn each_initialization_problem_is_reported_once_with_its_members() {
 
 #[test]
 fn before_there_is_data_refused_parameters_have_no_fallback() {
-    let cluster = reporting(&json!([{"name": "pg-0", "parametersRefused": "invalid value"}]));
+    let cluster = reporting(
+        &json!([{"name": "pg-0", "parametersRefused": "invalid value", "parametersRefusedCode": "Parameters"}]),
+    );
     let status = status_of(&cluster, &without_data());
     let message = assert_condition(&status, "SpecValid", "False", "ParametersRefused");
     assert_eq!(
@@ -395,36 +397,6 @@ fn the_code_of_a_refusal_names_the_field_whatever_the_message_says() {
             let message = assert_condition(&status, "SpecValid", "False", "ParametersRefused");
             assert!(message.ends_with(&format!("{why}; correct {field}")), "{message}");
         }
-    }
-}
-
-#[test]
-fn the_raw_wait_reasons_of_an_older_agent_become_sentences() {
-    let degraded = |problem: &str, code: Option<&str>| {
-        let cluster = reporting(&json!([{"name": "pg-1", "problem": problem, "problemCode": code}]));
-        assert_condition(&status_of(&cluster, &healthy()), "Degraded", "True", "MemberProblem")
-    };
-    for what in ha::Awaited::ALL {
-        let message = degraded(&format!("PostgreSQL is stopped; it waits for {}", what.code()), None);
-        assert!(message.ends_with(&format!("(PostgreSQL is stopped; {})", what.sentence())), "{message}");
-    }
-    assert!(degraded("open-gate fails: no disk", None).ends_with("(admitting clients fails: no disk)"));
-    let with_code = degraded("open-gate fails: no disk", Some("OfNextYear"));
-    assert!(with_code.ends_with("(open-gate fails: no disk)"), "a message with a code is only shown");
-}
-
-#[test]
-fn a_refusal_without_a_code_names_the_field_to_correct() {
-    for (why, field) in [
-        ("invalid value for parameter \"work_mem\": \"x\"", "spec.postgres.parameters"),
-        ("spec.postgres.hba[1]: an hba line must start with host", "spec.postgres.hba"),
-        ("pg_hba.conf line 9: invalid IP mask", "spec.postgres.hba"),
-        ("spec.postgres.hba[1]: there is no Secret pg-ldap", "the Secret or spec.postgres.hba"),
-    ] {
-        let cluster = reporting(&json!([{"name": "pg-1", "parametersRefused": why}]));
-        let status = status_of(&cluster, &healthy());
-        let message = assert_condition(&status, "SpecValid", "False", "ParametersRefused");
-        assert!(message.ends_with(&format!("correct {field}")), "{message}");
     }
 }
 

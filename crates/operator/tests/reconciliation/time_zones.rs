@@ -1,6 +1,6 @@
 //! Tests the init container that adds the old names of time zones.
 
-use api::{AgentRevision, names};
+use api::names;
 use k8s_openapi::api::core::v1::Container;
 use operator::validate::cluster::ValidatedCluster;
 
@@ -26,9 +26,6 @@ fn it_has_the_image_of_postgres_and_the_resources_of_the_first_init_container() 
 
 #[test]
 fn an_agent_that_lacks_the_command_is_not_asked() {
-    let mut cluster = accepted("");
-    cluster.choices.agent_revision = AgentRevision(4);
-    assert_eq!(init_container(&cluster), None);
     let chosen = "  podTemplate: {spec: {initContainers: [{name: install-agent, image: 'matriarch:0.1.0'}]}}";
     assert_eq!(init_container(&accepted(chosen)), None);
 }

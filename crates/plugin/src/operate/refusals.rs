@@ -6,9 +6,6 @@ use api::site::{SitePromote, SiteSwitchover};
 /// `None` where the operator's own message serves.
 pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> {
     Some(match reason {
-        RequestReason::Unreadable if R::NAME == SitePromote::NAME => {
-            "the operator is older than --skip-wait; repeat the command without that flag"
-        }
         // The operator's messages about sites name the cause, and advise the plugin's commands.
         _ if [SitePromote::NAME, SiteSwitchover::NAME].contains(&R::NAME) => return None,
         RequestReason::EpochOver if R::NAME == Promote::NAME => {
@@ -27,9 +24,6 @@ pub(super) fn reword<R: Request>(reason: RequestReason) -> Option<&'static str> 
             "that member's volume is faulty, as `kubectl matriarch status` shows; name another one"
         }
         RequestReason::UnknownMember => "the spec no longer has that member; name another one",
-        RequestReason::AgentTooOld => {
-            "some agents are too old for this; `kubectl matriarch restart` replaces them, and includes a switchover"
-        }
         RequestReason::Stopped => "the cluster is stopped; run `kubectl matriarch start` first",
         RequestReason::OtherClaim => {
             "the member's volume claim was replaced meanwhile; repeat the command to delete the current one"

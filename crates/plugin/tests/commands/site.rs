@@ -60,28 +60,10 @@ fn the_briefing_comes_before_the_question() {
 }
 
 #[test]
-fn an_older_operator_gets_the_request_that_it_knows() {
-    let mock = promoted(&[json!({})]);
+fn a_promotion_writes_no_flag_that_was_not_given() {
+    let mock = promoted(&[json!({"repositoriesWithoutNotice": []})]);
     mock.expect(0, &format!("{PROMOTE} --timeout=20s"), "pg-0 is the leader and accepts writes");
     assert_eq!(written_requests(&mock), [REQUEST]);
-}
-
-#[test]
-fn an_older_operator_refuses_to_skip_the_wait() {
-    let mut mock = site("Standby");
-    let text = REQUEST.replace('}', r#","skipWait":true}"#);
-    mock.after_patch =
-        vec![with_request(&mock.cluster, "site-promote", &text, ["Refused", "Unreadable", ""])];
-    mock.expect(1, &format!("{PROMOTE} --skip-wait"), "older than --skip-wait");
-}
-
-#[test]
-fn skipping_the_wait_cancels_no_promotion_of_an_older_operator() {
-    let mut mock = site("Standby");
-    mock.cluster = with_request(&mock.cluster, "site-promote", REQUEST, ["Running", "InProgress", ""]);
-    mock.cluster["status"]["pinned"] = json!({"version": 17, "agentImage": "", "oldestAgent": 4});
-    mock.expect(1, &format!("{PROMOTE} --skip-wait --no-wait"), "would cancel");
-    assert!(written_requests(&mock).is_empty());
 }
 
 #[test]
@@ -147,13 +129,9 @@ fn the_status_shows_both_sites_and_the_lag() {
 }
 
 #[test]
-fn older_agents_and_a_refused_spec_are_named_before_the_question() {
+fn a_refused_spec_is_named_before_the_question() {
     let mut mock = site("Standby");
     mock.cluster["status"]["conditions"] = json!([{"type": "SpecValid", "status": "False",
         "reason": "Refused", "message": "a typo", "lastTransitionTime": "2026-12-24T15:30:00Z"}]);
-    for revision in [4, 5] {
-        mock.cluster["status"]["pinned"] = json!({"version": 17, "agentImage": "", "oldestAgent": revision});
-        let text = mock.expect(1, "site promote pg --allow-data-loss", "a typo");
-        assert_eq!(text.contains("can lose archived commits"), revision == 4, "{text}");
-    }
+    mock.expect(1, "site promote pg --allow-data-loss", "a typo");
 }

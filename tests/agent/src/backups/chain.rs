@@ -36,7 +36,6 @@ impl<'a> Recreated<'a> {
         put_config_map(&cluster.api, "kept", &json!({"sql": INIT_SQL}));
         cluster.change_settings(&json!({
             "restore": {"repository": "main", "optional": true, "checks": [CHECK], "skipVerification": true},
-            "reportBackupDoubts": true,
             "init": {"sql": [{"configMap": {"name": "kept", "key": "sql"}}]},
         }));
         let objects = OBJECTS.iter().map(|(kind, name)| cluster.api.get(kind, name).context(*name));

@@ -74,8 +74,6 @@ pub(super) async fn a_sidecar_serves_only_its_pod(cluster: &ProxiedCluster) -> R
         eventually(name, async || Ok(slice().to_string().contains("proxy-0"))).await?;
         ensure!(slice()["endpoints"][1].is_null() && slice()["ports"][0]["port"] == port, "{}", slice());
     }
-    ensure!(cluster.status()["proxies"].is_null(), "an older operator's definitions would refuse the status");
-    cluster.change_settings(&json!({"proxy": {"reportRevisions": true}}));
     let current = api::AgentRevision::CURRENT;
     let revisions = json!({"oldest": current, "oldestSidecar": current, "outdatedSidecars": []});
     eventually("the proxies' revisions", async || Ok(cluster.status()["proxies"] == revisions)).await?;

@@ -90,18 +90,10 @@ impl SiteMember {
     }
 
     pub(super) fn restart_agent(&mut self, rules: Rules) {
-        let SiteView { name, major, creates_data, is_supported, request, skips_wait, departure, .. } =
+        let SiteView { name, major, creates_data, request, skips_wait, departure, .. } =
             std::mem::take(self.site());
-        *self.site() = SiteView {
-            name,
-            major,
-            creates_data,
-            is_supported,
-            request,
-            skips_wait,
-            departure,
-            ..SiteView::default()
-        };
+        *self.site() =
+            SiteView { name, major, creates_data, request, skips_wait, departure, ..SiteView::default() };
         self.memory = Memory::with_rules(rules).resumed(self.memory.lease_from());
         self.view.record = RecordView::Unknown { why: String::new() };
         self.view.swapping = false;

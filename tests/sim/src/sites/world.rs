@@ -54,7 +54,6 @@ impl Pair {
                 name: name.to_owned(),
                 major: 17,
                 creates_data: name == "east" || dice.permille(100),
-                is_supported: true,
                 ..SiteView::default()
             };
             let settings = Settings { mode, ..Settings::new(names.clone()) };

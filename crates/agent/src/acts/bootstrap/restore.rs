@@ -124,9 +124,6 @@ async fn restore_and_verify(
     Box::pin(verification::verify_and_stop(context, binaries)).await?;
     directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = ?restored.lsn, end = ?restored.end, "restored");
-    if !context.settings()?.report_backup_doubts {
-        restored = end::for_older_operator(restored);
-    }
     Ok(Some(restored))
 }
 

@@ -62,7 +62,7 @@ fn mixed_processors(peers: &BTreeMap<MemberName, MemberNotes>) -> Option<String>
     })
 }
 
-/// The member writes this itself: there may be no leader, or one whose older agent would not pass it on.
+/// The member writes this itself, because there may be no leader.
 async fn report_refusal(context: &Context, refused: &RefusedImage) -> anyhow::Result<()> {
     let status = PostgresClusterStatus {
         last_refused_image: Some(refused.clone()),

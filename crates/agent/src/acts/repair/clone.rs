@@ -7,7 +7,6 @@
 use std::time::Duration;
 
 use anyhow::ensure;
-use api::Capability;
 use ha::{Boot, Bootstrap, MemberId, Promise, Record, Upstream};
 use postgres::command::basebackup::{
     CloneError, SourceCheckpoint, fetch_clone, finish_interrupted_removal, install_clone,
@@ -220,14 +219,12 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
     let incarnation = context.promise.get().incarnation;
     let note = |done, total| context.act_progress.note("cloning", done, total);
     note(0, None);
-    let is_paced = context.settings()?.oldest_agent.supports(Capability::LargeDatabases);
-    let checkpoint = if is_paced { SourceCheckpoint::Paced } else { SourceCheckpoint::Fast };
     let copied = fetch_clone(
         &binaries,
         &context.server.layout,
         &upstream,
         incarnation,
-        checkpoint,
+        SourceCheckpoint::Paced,
         STALL_TIMEOUT,
         |progress| {
             note(progress.copied, Some(progress.total));

@@ -260,22 +260,7 @@ async fn sample_leader(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>
 
 async fn write_status(context: &Context, site: SiteStatus) -> anyhow::Result<()> {
     let settings = context.settings()?;
-    let site = if settings.report_backup_doubts { site } else { for_older_operator(site) };
     let status = PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() };
     let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
     apply_status(&context.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
-}
-
-/// With the definitions of an operator before revision 5, these fields would make the whole write fail.
-fn for_older_operator(site: SiteStatus) -> SiteStatus {
-    SiteStatus {
-        promotion: None,
-        unread_repositories: Vec::new(),
-        repositories_without_notice: None,
-        warnings: Vec::new(),
-        earlier_directories: Vec::new(),
-        directory: None,
-        role_salts: [].into(),
-        ..site
-    }
 }

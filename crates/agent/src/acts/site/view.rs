@@ -1,7 +1,7 @@
 //! Tells the protocol what the settings and the tasks say about the site.
 
+use api::MemberSettings;
 use api::site::{SiteOrder, SiteRemoval};
-use api::{Capability, MemberSettings};
 use ha::site::{Departure, SiteRequest, SiteRequestKind, SiteView};
 use ha::{Epoch, Instant, Postgres, Record, View};
 
@@ -25,7 +25,6 @@ pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut
         major: u16::try_from(wanted.version).unwrap_or_default(),
         creates_data: spec.creates_data,
         departure: wanted.site_removal.as_ref().and_then(|it| departure(it, &facts.group, record?)),
-        is_supported: wanted.oldest_agent.supports(Capability::Sites),
         request: wanted.site_order.map(request_of),
         group: record.filter(|_| is_same_group).map_or_default(|record| facts.group.view(record)),
         skips_wait: matches!(wanted.site_order, Some(SiteOrder::Promote { skip_wait: true, .. })),

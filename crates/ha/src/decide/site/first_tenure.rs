@@ -44,11 +44,7 @@ pub(in crate::decide) fn begin_unconfirmed(ctx: &DecisionContext<'_>, first: &mu
 /// Begins the first tenure of a cluster that had data before it became a site. It serves throughout.
 pub(super) fn begin_with_data(ctx: &mut DecisionContext<'_>) {
     let record = ctx.record();
-    let site = ctx
-        .view
-        .site
-        .as_deref()
-        .filter(|it| it.is_supported && is_group_empty(ctx, it) && record.upgrade.is_none());
+    let site = ctx.view.site.as_deref().filter(|it| is_group_empty(ctx, it) && record.upgrade.is_none());
     if let Some(site) = site.and_then(|site| first_tenure(site, record)) {
         ctx.swap(
             Record { phase: Phase::Active, site: Some(Box::new(site)), ..record.clone() },

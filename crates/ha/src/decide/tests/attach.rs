@@ -24,7 +24,7 @@ fn p27_a_standby_attaches_only_when_the_winner_is_out_of_recovery() {
         hear(&mut sealed, Announcement { record_epoch: Epoch(2), ..said });
         first_decision(&sealed).actions
     };
-    assert_eq!(deciding(Announcement { promotes: Some(Epoch(2)), ..sent_by(1) }), []);
+    assert_eq!(deciding(sent_by(1)), []);
     let attaches = deciding(Announcement { leads: Some(Epoch(2)), ..sent_by(1) });
     assert!(matches!(attaches[..], [Action::Server(ServerAction::Follow { .. })]), "{attaches:?}");
 }

@@ -99,7 +99,6 @@ pub(super) fn sent_by(n: u64) -> Announcement {
         record_generation: 0,
         condition: Condition::Standby,
         leads: None,
-        promotes: None,
         promotion_moved_at: None,
         backlog: false,
         sealing: false,

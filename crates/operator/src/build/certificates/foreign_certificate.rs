@@ -8,7 +8,7 @@
 //! settings in it, and the operator would need more rights.
 
 use api::{
-    Capability, Tls, names,
+    Tls, names,
     tls_keys::{ROOTS, SERVER_NAME},
 };
 use jiff::{SignedDuration, Timestamp};
@@ -40,11 +40,6 @@ pub fn substitute(
 ) {
     let Some(tls) = &cluster.spec.tls else { return };
     let current = in_use(observed, now);
-    // Do not switch to the user's certificate while an older agent could still run. Such an agent expects the
-    // certificate to name the leader's host, and would refuse the user's.
-    if current.is_none() && !cluster.members_support(Capability::OwnCertificate) {
-        return;
-    }
     let Some(ForeignCertificate { certificate, key, roots, host }) =
         read(tls, observed, now).ok().or(current)
     else {

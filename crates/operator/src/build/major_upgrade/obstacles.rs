@@ -9,11 +9,7 @@ use api::{
 
 use crate::{
     build::{DesiredMembers, logical_slots::name_slots},
-    dereference::{
-        ObservedCluster,
-        facts::template_hash,
-        major_upgrade::{ALL_CHECKS, UpgradeTarget},
-    },
+    dereference::{ObservedCluster, facts::template_hash, major_upgrade::UpgradeTarget},
     validate::cluster::ValidatedCluster,
 };
 
@@ -30,11 +26,6 @@ pub(super) fn of_roll_out(
     let mut found = those_that_apply([
         (cluster.spec.paused, Code::Paused, "spec.paused is set; remove it"),
         (cluster.spec.instances == 0, Code::Paused, "spec.instances is 0; start the cluster"),
-        (
-            !cluster.choices.agent_revision.supports(ALL_CHECKS),
-            Code::Member,
-            "the members' agent is too old for an upgrade; the condition AgentOutdated says how to replace it",
-        ),
         (
             lacks_next && members.halted.is_none(),
             Code::PodSettings,

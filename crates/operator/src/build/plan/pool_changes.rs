@@ -34,9 +34,6 @@ pub(super) fn progress(facts: &ClusterFacts) -> Progress {
         Some(match pool.state {
             PoolState::Wanted => return None,
             PoolState::AwaitsData => format!("the pool {name} is created once the cluster has data"),
-            PoolState::AwaitsAgent => {
-                format!("the pool {name} is created once all members are ready with the present agent")
-            }
             PoolState::Removed => format!("the pool {name} is removed: {ENDING}"),
             PoolState::Superseded => {
                 format!("the pool {name} gets its new role once the old pool is gone: {ENDING}")

@@ -2,7 +2,6 @@
 
 use std::path::Path;
 
-use api::Capability;
 use api::names::{self, paths};
 use k8s_openapi::DeepMerge as _;
 use k8s_openapi::api::core::v1::{Container, PodSpec, VolumeMount};
@@ -12,9 +11,6 @@ use crate::validate::cluster::ValidatedCluster;
 
 /// `pod` already includes `spec.podTemplate`, which may have another image, or time zones of its own.
 pub(super) fn add_to(pod: &mut PodSpec, cluster: &ValidatedCluster) {
-    if !cluster.choices.agent_revision.supports(Capability::OldTimeZones) {
-        return;
-    }
     let Some(postgres) = pod.containers.iter_mut().find(|it| it.name == names::CONTAINER) else { return };
     let mounts = postgres.volume_mounts.get_or_insert_default();
     let init_containers = pod.init_containers.get_or_insert_default();

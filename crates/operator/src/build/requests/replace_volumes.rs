@@ -143,7 +143,7 @@ fn judge<'a>(
     let intact: Vec<_> =
         due.iter().copied().filter(|it| it.claim.metadata.deletion_timestamp.is_none()).collect();
     for volume in &intact {
-        check_refusals(observed, cluster, volume)?;
+        check_refusals(observed, volume)?;
         check_deletion(observed, targets, volume)?;
     }
     let renewed = selection.map_or_default(|it| renewed_members(observed, it));

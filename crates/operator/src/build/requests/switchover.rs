@@ -1,8 +1,6 @@
 //! Decides whether a requested switchover is passed on to the members. The leader carries it out.
 
 use api::{
-    Capability,
-    names::labels,
     requests::{Request as _, RequestReason as Reason, RequestState, Switchover},
     settings::RequestedSwitchover,
 };
@@ -94,7 +92,7 @@ fn find_refusal(
         return Some(if request.epoch < epoch { Reason::EpochOver } else { Reason::EpochAhead });
     }
     // A refusal is final, so none may rest on a spec that is itself refused.
-    let valid = valid?;
+    valid?;
     match &request.to {
         _ if facts.instances == 0 => Some(Reason::Stopped),
         Some(to) if facts.leadership.is_leader(to) => Some(Reason::IsLeader),
@@ -102,7 +100,7 @@ fn find_refusal(
         Some(to) if !is_member(facts, to) && facts.members.contains_key(to) => Some(Reason::NotElectable),
         Some(to) if !is_member(facts, to) => Some(Reason::UnknownMember),
         Some(to) if facts.faults.of(to).is_some() => Some(Reason::VolumeFaulty),
-        _ => (!valid.members_support(Capability::Switchover)).then_some(Reason::AgentTooOld),
+        _ => None,
     }
 }
 
@@ -124,10 +122,6 @@ fn refuse(observed: &ObservedCluster, request: &Switchover, reason: Reason) -> S
         Reason::NotElectable => format!("{to} may not lead, because a lower spec.instances removes it"),
         Reason::VolumeFaulty => format!("the volume of {to} was faulty; see the condition VolumeFaulty"),
         Reason::UnknownMember => unknown_member(&observed.facts, to),
-        Reason::AgentTooOld => format!(
-            "the agent of some members was too old for this request; a new value of the annotation {} replaces the agents, and includes a switchover",
-            labels::RESTARTED_AT
-        ),
         _ => "the request was refused".to_owned(),
     };
     Verdict::new(reason, format!("{cause}; {}", remedy(observed, request.to.as_deref())))

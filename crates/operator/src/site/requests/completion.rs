@@ -40,11 +40,6 @@ impl<'a> FinishedPromotion<'a> {
         parts.extend(site.warnings_after_promotion(self.epoch, self.backup.as_ref()));
         let complete = site.promotion_of(self.epoch).filter(|it| it.step == PromotionStep::Complete);
         parts.extend(complete.map(|promotion| promotion.message.clone()));
-        if self.recorded.answer.as_ref().is_some_and(|answer| answer.promotion.is_none())
-            && site.repositories_without_notice.is_none()
-        {
-            parts.push("older agents do not report whether it has all that was archived".to_owned());
-        }
         if site.repositories_without_notice.as_ref().is_some_and(Vec::is_empty) {
             parts.push("every repository has the notice for the partner".to_owned());
         }

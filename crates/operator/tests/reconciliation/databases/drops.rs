@@ -41,7 +41,7 @@ impl InMemoryApiServer {
 }
 
 async fn declared() -> InMemoryApiServer {
-    let server = shared(AgentRevision::CURRENT);
+    let server = shared();
     server.declare("team-a", OLD);
     server.settle().await;
     server
@@ -131,13 +131,11 @@ async fn a_resource_stays_until_its_drop_is_withdrawn() {
 }
 
 #[tokio::test]
-async fn a_duplicate_is_promised_the_object_only_within_one_namespace() {
-    for (namespace, advice) in [("team-a", "the other keeps"), ("team-b", "Delete can destroy")] {
-        let server = shared(AgentRevision(1));
-        server.declare("team-a", OLD);
-        server.declare(namespace, NEW);
-        server.reconcile().await;
-        let message = server.ready(NEW[1]).1;
-        assert!(message.contains(advice), "{message}");
-    }
+async fn a_duplicate_within_one_namespace_is_promised_the_object() {
+    let server = shared();
+    server.declare("team-a", OLD);
+    server.declare("team-a", NEW);
+    server.reconcile().await;
+    let message = server.ready(NEW[1]).1;
+    assert!(message.contains("the other keeps"), "{message}");
 }

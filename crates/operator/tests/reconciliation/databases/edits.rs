@@ -10,7 +10,6 @@ const DATABASE: &str = "postgresdatabases/orders";
 #[tokio::test]
 async fn the_leader_can_tell_false_from_an_omitted_field_and_an_edit_from_an_upgrade() {
     let server = shop();
-    server.set_agents(AgentRevision(4));
     server.set(ROLE, "metadata", "generation", 3);
     server.settle().await;
     assert_eq!(server.wanted().roles[0].denied, []);
@@ -28,7 +27,7 @@ async fn the_leader_can_tell_false_from_an_omitted_field_and_an_edit_from_an_upg
 }
 
 #[tokio::test]
-async fn a_refused_resource_reaches_only_agents_that_take_rights_away_and_give_none() {
+async fn a_refused_resource_reaches_the_leader_only_to_take_rights_away() {
     let server = shop();
     server.settle().await;
     server.set(ROLE, "spec", "login", false);
@@ -45,22 +44,14 @@ async fn a_refused_resource_reaches_only_agents_that_take_rights_away_and_give_n
     server.set("postgresclusters/pg", "status", "databases", report);
     server.reconcile().await;
     assert!(server.ready(ROLE).1.ends_with("it still logs in"), "{:?}", server.ready(ROLE));
-
-    server.set_agents(AgentRevision(4));
-    server.reconcile().await;
-    assert_eq!((server.wanted().refused_roles.len(), server.wanted().refused_databases.len()), (0, 0));
 }
 
 #[tokio::test]
-async fn a_team_names_groups_only_to_agents_that_check_them_and_administers_none() {
+async fn a_team_names_groups_and_administers_none() {
     let (server, key) = (shop(), "postgresroles/login");
     server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["team"]));
     let spec = json!({"cluster": {"name": "pg", "namespace": "shop"}, "memberOf": ["own"], "inherit": false});
     server.put(key, json!({"metadata": {"namespace": "team"}, "spec": spec}));
-    server.set_agents(AgentRevision(4));
-    server.settle().await;
-    assert_eq!((server.ready(key).0.as_str(), server.wanted().roles.len()), ("AgentTooOld", 1));
-    server.set_agents(AgentRevision::CURRENT);
     server.settle().await;
     assert_eq!(server.ready(key).0, "Applied");
 
@@ -71,24 +62,4 @@ async fn a_team_names_groups_only_to_agents_that_check_them_and_administers_none
     assert!(server.ready(key).1.starts_with("spec.adminOf"), "{:?}", server.ready(key));
     let [admin] = &server.wanted().roles[..] else { panic!("the team's role is passed on") };
     assert!(admin.member_of == ["staff"] && admin.admin_of == ["staff"]);
-}
-
-#[tokio::test]
-async fn a_new_owner_waits_for_agents_that_move_the_tables() {
-    let server = shop();
-    server.set_agents(AgentRevision(4));
-    server.set(DATABASE, "spec", "owner", "misspelled");
-    server.reconcile().await;
-    server.report(&json!({"error": "the role does not exist"}));
-    server.set(DATABASE, "spec", "owner", "orders");
-    server.settle().await;
-    assert_eq!(server.ready(DATABASE).0, "Applied");
-
-    server.set(DATABASE, "spec", "owner", "heir");
-    server.settle().await;
-    assert_eq!(server.ready(DATABASE).0, "AgentTooOld");
-    assert_eq!(server.wanted().databases[0].owner, "orders");
-    server.set_agents(AgentRevision::CURRENT);
-    server.settle().await;
-    assert_eq!(server.wanted().databases[0].owner, "heir");
 }

@@ -1,9 +1,9 @@
-//! Tests the attributes, locales and parameters of roles and databases, which older agents do not know.
+//! Tests the attributes, locales and parameters of roles and databases.
 
 use super::*;
 
 #[tokio::test]
-async fn a_field_reaches_the_leader_or_keeps_the_resource_from_being_ready() {
+async fn a_field_reaches_the_leader() {
     let (role, database) = ("postgresroles/orders", "postgresdatabases/orders");
     for (key, field, value) in [
         (role, "createdb", json!(true)),
@@ -20,16 +20,9 @@ async fn a_field_reaches_the_leader_or_keeps_the_resource_from_being_ready() {
             let list = serde_json::to_value(server.wanted()).unwrap();
             list[if key == role { "roles" } else { "databases" }].clone()
         };
-        server.set_agents(AgentRevision(if field == "replication" { 2 } else { 1 }));
         server.settle().await;
         assert_eq!(server.ready(key).0, "Applied");
         server.set(key, "spec", field, value.clone());
-        server.settle().await;
-        let (reason, message) = server.ready(key);
-        assert!(reason == "AgentTooOld" && message.contains(field), "{field}: {reason}: {message}");
-        assert_eq!(requests(), json!([]), "{field}");
-
-        server.set_agents(AgentRevision::CURRENT);
         server.settle().await;
         assert_eq!(server.ready(key).0, "Applied");
         assert_eq!(requests()[0][field], value);

@@ -1,17 +1,13 @@
 //! Tests namespaces that share a cluster. The cluster is in `shop`, and allows `team-a` and `team-b`.
 
-use api::databases::{Applied, FIRST_FORMAT, FORMAT};
+use api::databases::{Applied, FORMAT};
 
 use super::*;
 use crate::released::samples::{assert_kept, read, samples, text};
 
-/// The revision of the second release's agent, which stores no namespaces.
-const RELEASED: AgentRevision = AgentRevision(1);
-
-pub(super) fn shared(agents: AgentRevision) -> InMemoryApiServer {
+pub(super) fn shared() -> InMemoryApiServer {
     let server = shop();
     server.set("postgresclusters/pg", "spec", "databaseNamespaces", json!(["team-a", "team-b"]));
-    server.set_agents(agents);
     server
 }
 
@@ -36,11 +32,6 @@ impl InMemoryApiServer {
         self.1.lock().unwrap().push(Refusal { method, path, code, count: 0 });
     }
 
-    fn granted(&self, database: &str) -> Option<Vec<String>> {
-        let database = self.wanted().databases.into_iter().find(|it| it.name == database)?;
-        Some(database.grants.into_iter().map(|grant| grant.role).collect())
-    }
-
     fn warning(&self, key: &str) -> Option<String> {
         let conditions = self.get(key).unwrap()["status"]["conditions"].as_array().unwrap().clone();
         let found = conditions.into_iter().find(|condition| condition["type"] == "RoleOfOtherNamespace")?;
@@ -50,7 +41,7 @@ impl InMemoryApiServer {
 
 #[tokio::test]
 async fn the_leader_decides_between_namespaces_and_the_operator_within_one() {
-    let server = shared(AgentRevision::CURRENT);
+    let server = shared();
     for (namespace, name) in [("team-b", "b"), ("team-a", "a"), ("team-a", "twice")] {
         server.add(namespace, &format!("postgresroles/{name}"), json!({"name": "reports"}));
     }
@@ -87,46 +78,33 @@ async fn the_leader_decides_between_namespaces_and_the_operator_within_one() {
 
 #[tokio::test]
 async fn a_refused_role_gets_no_new_password() {
-    for agents in [RELEASED, AgentRevision::CURRENT] {
-        let (server, key) = (shared(agents), "postgresroles/cards");
-        let refuse = async || {
-            for _ in 0..3 {
-                server.reconcile().await;
-                server.report(&json!({"error": "belongs to somebody else"}));
-            }
+    let (server, key) = (shared(), "postgresroles/cards");
+    let refuse = async || {
+        for _ in 0..3 {
             server.reconcile().await;
-            assert_eq!(server.ready(key).0, "RefusedByPostgreSQL");
-        };
-        server.add("team-a", key, json!({}));
-        refuse().await;
-        assert_eq!(server.get("secrets/cards-login"), None);
-        assert_eq!(server.get(key).unwrap()["status"]["secret"], Value::Null);
-        server.settle().await;
-        let password = server.secret("cards-login", "password");
+            server.report(&json!({"error": "belongs to somebody else"}));
+        }
+        server.reconcile().await;
+        assert_eq!(server.ready(key).0, "RefusedByPostgreSQL");
+    };
+    server.add("team-a", key, json!({}));
+    refuse().await;
+    assert_eq!(server.get("secrets/cards-login"), None);
+    assert_eq!(server.get(key).unwrap()["status"]["secret"], Value::Null);
+    server.settle().await;
+    let password = server.secret("cards-login", "password");
 
-        refuse().await;
-        server.rotate(key);
-        refuse().await;
-        server.put("secrets/mine", json!({"data": {"password": STANDARD.encode("chosen")}}));
-        server.set(key, "spec", "passwordSecret", json!({"name": "mine"}));
-        refuse().await;
-        assert_eq!(server.secret("cards-login", "password"), password);
-        server.set(key, "spec", "passwordSecret", Value::Null);
-        server.settle().await;
-        assert_ne!(server.secret("cards-login", "password"), password, "the rotation was only put off");
-        assert_eq!(server.ready(key).0, "Applied");
-    }
-}
-
-#[tokio::test]
-async fn an_older_agent_gets_the_password_of_a_role_that_it_may_adopt_at_once() {
-    let server = shared(RELEASED);
-    server.refuse("PATCH", "/secrets/orders-login", 403);
-    server.reconcile().await;
-    assert!(server.wanted().roles.is_empty());
-    server.1.lock().unwrap().clear();
-    server.reconcile().await;
-    assert!(server.wanted().roles[0].password.is_some());
+    refuse().await;
+    server.rotate(key);
+    refuse().await;
+    server.put("secrets/mine", json!({"data": {"password": STANDARD.encode("chosen")}}));
+    server.set(key, "spec", "passwordSecret", json!({"name": "mine"}));
+    refuse().await;
+    assert_eq!(server.secret("cards-login", "password"), password);
+    server.set(key, "spec", "passwordSecret", Value::Null);
+    server.settle().await;
+    assert_ne!(server.secret("cards-login", "password"), password, "the rotation was only put off");
+    assert_eq!(server.ready(key).0, "Applied");
 }
 
 #[tokio::test]
@@ -139,7 +117,7 @@ async fn an_api_error_for_one_namespace_stops_no_other() {
         ("GET", "/team-a/postgresroles", 403),
         ("GET", "/team-a/postgresroles", 500),
     ] {
-        let server = shared(AgentRevision::CURRENT);
+        let server = shared();
         for name in ["a1", "a2", "a3"] {
             server.add("team-a", &format!("postgresroles/{name}"), json!({"deletionPolicy": "Delete"}));
         }
@@ -183,7 +161,7 @@ async fn one_namespace_cannot_fill_the_list() {
     for (plural, spec, count) in
         [("postgresroles", json!({"login": false}), 300), ("postgresdatabases", large, 80)]
     {
-        let server = shared(AgentRevision::CURRENT);
+        let server = shared();
         server.add("team-a", "postgresroles/owner", json!({"login": false}));
         for number in 0..count {
             server.add("team-a", &format!("{plural}/a{number}"), spec.clone());
@@ -203,7 +181,7 @@ async fn one_namespace_cannot_fill_the_list() {
 
 #[tokio::test]
 async fn deleted_resources_of_a_namespace_that_is_not_allowed_are_forwarded_a_few_at_a_time() {
-    let server = shared(AgentRevision::CURRENT);
+    let server = shared();
     let spec = json!({"deletionPolicy": "Delete"});
     server.add("stranger", "postgresroles/living", spec.clone());
     for number in 0..40 {
@@ -223,55 +201,8 @@ async fn deleted_resources_of_a_namespace_that_is_not_allowed_are_forwarded_a_fe
 }
 
 #[tokio::test]
-async fn an_older_agent_gets_no_new_grant_or_owner_that_the_operator_cannot_check() {
-    let (server, key) = (shared(RELEASED), "postgresdatabases/cards");
-    server.add("team-b", "postgresroles/reports", json!({}));
-    server.add("team-a", "postgresroles/cards", json!({}));
-    server.add("team-a", "postgresroles/own", json!({}));
-    server.add("team-a", key, json!({"owner": "cards", "grants": [{"role": "own", "access": "read"}]}));
-    server.reconcile().await;
-    assert_eq!((server.ready(key).0.as_str(), server.granted("cards")), ("Waiting", None));
-    server.settle().await;
-    for (mut grant, reason, advice) in [
-        (json!({"role": "reports"}), "Refused", "`namespace: team-b`"),
-        (json!({"role": "reports", "namespace": "shop"}), "Refused", "`namespace: team-b`"),
-        (json!({"role": "retained", "namespace": "team-b"}), "AgentTooOld", "restart the members"),
-    ] {
-        grant["access"] = "read".into();
-        server.set(key, "spec", "grants", json!([{"role": "own", "access": "read"}, grant]));
-        server.settle().await;
-        let (is, message) = server.ready(key);
-        assert!(is == reason && message.contains(advice), "{is}: {message}");
-        assert_eq!(server.granted("cards").unwrap(), ["own"]);
-    }
-    server.set(key, "spec", "grants", json!([{"role": "reports", "access": "read", "namespace": "team-b"}]));
-    server.add("shop", "postgresdatabases/sales", json!({"owner": "reports"}));
-    server.settle().await;
-    assert_eq!((server.ready(key).0.as_str(), server.warning(key)), ("Applied", None));
-    assert_eq!(server.granted("cards").unwrap(), ["reports"]);
-    assert!(server.ready("postgresdatabases/sales").1.contains("`ownerNamespace: team-b`"));
-    assert_eq!(server.granted("sales"), None);
-    server.set("postgresdatabases/sales", "spec", "ownerNamespace", "team-b");
-    server.settle().await;
-    assert_eq!(server.ready("postgresdatabases/sales").0, "Applied");
-}
-
-#[tokio::test]
-async fn a_refused_grant_does_not_reach_a_role_that_another_namespace_makes_later() {
-    let (server, key) = (shared(RELEASED), "postgresdatabases/sales");
-    server.add("shop", key, json!({"owner": "app", "grants": [{"role": "reports", "access": "read"}]}));
-    server.reconcile().await;
-    assert_eq!(server.granted("sales").unwrap(), ["reports"]);
-    server.report(&json!({"error": "role \"reports\" does not exist"}));
-    server.add("team-b", "postgresroles/reports", json!({}));
-    server.settle().await;
-    assert_eq!(server.granted("sales"), None);
-    assert!(server.ready(key).1.contains("`namespace: team-b`"));
-}
-
-#[tokio::test]
 async fn a_role_that_stays_keeps_its_secret() {
-    let (server, key) = (shared(AgentRevision::CURRENT), "postgresroles/cards");
+    let (server, key) = (shared(), "postgresroles/cards");
     server.add("team-a", key, json!({"deletionPolicy": "Delete"}));
     server.settle().await;
     server.set(key, "metadata", "deletionTimestamp", "2030-01-01T00:00:00Z");
@@ -288,7 +219,8 @@ async fn an_upgrade_keeps_the_requests_and_secrets_of_the_second_release() {
     let (list, reports) = (folder.join("databases.json"), folder.join("reports.json"));
     let released: WantedObjects = assert_kept(&list, &text(&list));
     let reports: Vec<Applied> = assert_kept(&reports, &text(&reports));
-    let server = shared(RELEASED);
+    let server = shared();
+    server.set_agents(AgentRevision(1));
     server.0.lock().unwrap().0.retain(|key, _| !key.ends_with("/orders"));
     for object in read::<Vec<Value>>(&folder.join("objects.json")) {
         let (kind, name) = (object["kind"].as_str().unwrap(), object["metadata"]["name"].as_str().unwrap());
@@ -300,20 +232,12 @@ async fn an_upgrade_keeps_the_requests_and_secrets_of_the_second_release() {
     server.set("postgresclusters/pg", "status", "databases", json!(reports));
     let secrets =
         || ["cards", "reports", "audit"].map(|role| server.get(&format!("secrets/{role}-login")).unwrap());
-    let (before, key) = (secrets(), "postgresdatabases/cards");
+    let before = secrets();
 
-    // Team A has a refused PostgresRole `reports`, but none for `audit`. Both roles are team B's.
+    server.add("team-a", "postgresroles/new", json!({}));
     server.reconcile().await;
-    let wanted = server.wanted();
-    assert_eq!((wanted.format, &wanted.namespaces, &wanted.roles), (FIRST_FORMAT, &None, &released.roles));
-    server.settle().await;
-    assert_eq!(server.granted("cards").unwrap(), ["audit"]);
-    assert!(server.ready(key).1.contains("not to the PostgresRole in this namespace"));
-    server.0.lock().unwrap().0.get_mut(key).unwrap()["spec"]["grants"] =
-        json!([{"role": "audit", "access": "write"}]);
-    server.settle().await;
-    assert_eq!((server.ready(key).0.as_str(), server.granted("cards").unwrap().len()), ("Applied", 1));
-    assert!(server.warning(key).unwrap().contains("`namespace: team-b`"));
+    assert_eq!(server.wanted(), released, "the cluster is held");
+    assert!(server.ready("postgresroles/new").1.contains("AgentOutdated"));
 
     server.set_agents(AgentRevision::CURRENT);
     server.reconcile().await;

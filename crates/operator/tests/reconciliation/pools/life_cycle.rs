@@ -1,37 +1,25 @@
 //! Creating, removing, stopping and starting pools.
 
-use api::{AgentRevision, Phase};
+use api::Phase;
 use jiff::Timestamp;
 use kube::ResourceExt as _;
 use kubernetes::record::RecordRead;
 use operator::{
-    build::config_map,
     dereference::{objects::ObservedObjects, pool_facts::PoolState, pool_objects::PoolObjects},
     lost_record::inquiry,
 };
 use serde_json::json;
 
 use super::{Model, dead, one_of_each};
-use crate::common::{accepted, observed_at, uninitialised_record};
+use crate::common::{observed_at, uninitialised_record};
 
 #[test]
-fn pools_wait_for_data_and_for_the_present_agent() {
+fn pools_wait_for_data() {
     let mut it = Model::with_pools(&json!([]));
     it.edit(&json!({"pools": one_of_each()}));
     let new = ObservedObjects { record: uninitialised_record(), ..it.objects.clone() };
     let pools = observed_at(Timestamp::UNIX_EPOCH, &it.cluster, &new).facts.pools;
     assert!(pools.iter().all(|pool| pool.state == PoolState::AwaitsData && pool.instances == 0));
-
-    let mut old = accepted("");
-    (old.choices.agent_revision, old.choices.agent_image) = (AgentRevision(1), "old".to_owned());
-    let mut older = Model { objects: crate::common::rolled_out(&old), ..it };
-    older.objects.templates = Some(config_map::templates(&old, older.objects.template_memory().to_data()));
-    older.play_kubernetes();
-    for _ in 0..20 {
-        older.step();
-        assert!(older.deleted.len() == 3 || older.set("rep").is_none(), "{:?}", older.deleted);
-    }
-    assert_eq!((older.pods().len(), older.deleted.len()), (6, 3));
 }
 
 #[test]

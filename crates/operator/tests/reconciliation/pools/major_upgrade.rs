@@ -72,11 +72,6 @@ impl Model {
         Choices::from_config_map(self.objects.templates.as_ref().unwrap()).unwrap()
     }
 
-    fn set_agent_revision(&mut self, revision: u32) {
-        let older = Choices { agent_revision: api::AgentRevision(revision), ..self.stored_choices() };
-        self.objects.templates.as_mut().unwrap().data.as_mut().unwrap().extend(older.to_data());
-    }
-
     #[track_caller]
     fn assert_edit_refused(&mut self, edit: &Value, words: &str) {
         self.edit(edit);
@@ -184,46 +179,6 @@ fn consent_needs_a_window_no_obstacle_and_a_digest_without_an_attempt() {
     let codes: Vec<Code> = it.upgrade().obstacles.iter().map(|it| it.code).collect();
     assert_eq!(codes, [Code::ShadowHeld, Code::PodSettings, Code::Backup, Code::Tablespace]);
     it.assert_condition("SpecValid", "True", "holdTimeout is below 31s");
-}
-
-#[test]
-fn older_agents_get_no_next() {
-    let mut it = Model::with_pools(&json!([]));
-    it.set_agent_revision(2);
-    it.edit(&request());
-    assert_eq!((it.settle().settings.upgrade, it.deleted.len()), (None, 0));
-    it.assert_condition("AgentOutdated", "True", "postgrescluster pg -n shop");
-    it.assert_condition("SpecValid", "False", "AgentTooOld");
-    it.annotate("restarted-at", "now");
-    it.settle();
-    assert_eq!(it.images("pg-0"), [OLD, NEW]);
-}
-
-#[test]
-fn an_agent_without_all_checks_is_replaced_on_request_before_it_checks_or_converts() {
-    for new_model in [Model::with_pools, Model::prepared] {
-        let mut it = new_model(&json!([]));
-        it.set_agent_revision(3);
-        it.edit(&request());
-        let settings = it.report(json!({"request": "r"}));
-        assert!(settings.is_none_or(|it| !it.check && !it.may_begin && it.consent.is_none()));
-        assert!(it.deleted.is_empty(), "{:?}", it.deleted);
-        it.assert_condition("UpgradeBlocked", "True", "agent is too old");
-        it.annotate("restarted-at", "now");
-        assert!(it.report(json!({"request": "r"})).unwrap().consent.is_some());
-        assert_eq!(it.stored_choices().oldest_agent(), api::AgentRevision::CURRENT);
-    }
-}
-
-#[test]
-fn an_agent_without_all_checks_finishes_what_it_has_committed() {
-    let mut it = Model::prepared(&json!([]));
-    it.set_agent_revision(3);
-    it.commit();
-    it.settle();
-    assert!(it.deleted.is_empty(), "{:?}", it.deleted);
-    it.report(json!({"finished": 18}));
-    assert_eq!((it.upgrade().step, it.images("pg-0")), (Step::Done, vec![NEW]));
 }
 
 #[test]

@@ -34,12 +34,10 @@ impl Model {
 
 #[test]
 fn an_unready_pod_of_an_undone_change_is_replaced_unless_it_may_still_come_up() {
-    let of_released_agent = "it is unknown what PostgreSQL does: the image has PostgreSQL 15, but the data is of PostgreSQL 17: correct spec.image";
     for (since, mut report, is_replaced) in [
         (NOW, json!({"problemCode": "NotReady", "problem": "busy with cloning"}), false),
         (NOW, json!({"problemCode": "OperationFails"}), true),
         (NOW, json!({"problemCode": "PostgresExits"}), true),
-        (NOW, json!({"problemCode": "NotReady", "problem": of_released_agent}), true),
         (LONG_AGO, json!({}), true),
         (LONG_AGO, json!({"recovering": true}), false),
     ] {
@@ -192,17 +190,14 @@ fn the_pod_of_a_backup_volume_keeps_the_proved_agent_image() {
 }
 
 #[test]
-fn the_pod_of_a_backup_volume_gets_its_programs_read_only_with_the_new_agent() {
+fn the_pod_of_a_backup_volume_gets_its_programs_read_only() {
     let mut model = Model::with_pools(&json!([]));
     model.edit(&json!({"backup": {"repositories": [{"name": "local", "volume": {"size": "1Gi"}}]}}));
-    let mut cluster = model.decide().cluster;
-    for (revision, read_only) in [(4, None), (5, Some(true))] {
-        cluster.choices.agent_revision = api::AgentRevision(revision);
-        let repository = operator::build::repository::build(&cluster, &model.observe()).unwrap().unwrap();
-        let mounts = repository.stateful_set.spec.template.spec.unwrap().containers.remove(0).volume_mounts;
-        let programs = mounts.unwrap().into_iter().find(|it| it.mount_path == api::names::paths::BIN);
-        assert_eq!(programs.unwrap().read_only, read_only);
-    }
+    let cluster = model.decide().cluster;
+    let repository = operator::build::repository::build(&cluster, &model.observe()).unwrap().unwrap();
+    let mounts = repository.stateful_set.spec.template.spec.unwrap().containers.remove(0).volume_mounts;
+    let programs = mounts.unwrap().into_iter().find(|it| it.mount_path == api::names::paths::BIN);
+    assert_eq!(programs.unwrap().read_only, Some(true));
 }
 
 #[test]

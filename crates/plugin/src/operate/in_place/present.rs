@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::conditions::types;
-use api::{BackupStatus, Capability, PostgresCluster, RepositoryStatus, Restore};
+use api::{BackupStatus, PostgresCluster, RepositoryStatus, Restore};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
 
@@ -33,11 +33,6 @@ pub(super) fn ensure_savable(cluster: &PostgresCluster) -> Result<()> {
             "{name} accepts no writes ({why}), so it cannot archive its present data; repair it, {OR_GIVE_UP}"
         );
     }
-    let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
-    ensure!(
-        pinned.is_some_and(|it| it.oldest_agent.supports(Capability::StopReport)),
-        "the agents of {name} are too old to report whether all WAL is archived; run `kubectl matriarch restart`, {OR_GIVE_UP}"
-    );
     let mut reports = report_of(cluster).into_iter().flat_map(|it| &it.repositories);
     ensure!(
         reports.any(|it| is_whole(it) && it.problem.is_none()),
@@ -118,21 +113,6 @@ mod tests {
         assert_eq!(found(stopped(|it| it["spec"]["instances"] = json!(1)), 3), None);
         let without_backup = stopped(|it| it["status"]["backup"]["repositories"] = json!([{"name": "a"}]));
         assert_eq!(found(without_backup, 3), None);
-    }
-
-    #[test]
-    fn agents_that_report_no_stop_cannot_save_the_present() {
-        let running = |oldest_agent: u32| {
-            stopped(|it| {
-                it["spec"]["instances"] = json!(1);
-                it["status"]["pinned"]["oldestAgent"] = json!(oldest_agent);
-                it["status"]["conditions"] = json!([{"type": "Ready", "status": "True", "reason": "Writable",
-                    "message": "", "lastTransitionTime": NOON}]);
-            })
-        };
-        ensure_savable(&running(5)).unwrap();
-        let why = ensure_savable(&running(4)).unwrap_err().to_string();
-        assert!(why.contains("too old"), "{why}");
     }
 
     #[test]

@@ -37,13 +37,7 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
         running.cluster_uid == request.cluster_uid
             && matches!(request.epoch.checked_sub(running.epoch), Some(0 | 1))
     });
-    let can_skip_wait = !has_older_operator(&cluster.object);
     if let Some(running) = &running {
-        ensure!(
-            can_skip_wait || !request.skip_wait,
-            "the operator is older than --skip-wait, and would cancel the running promotion; repeat the \
-             command without that flag"
-        );
         request.epoch = running.epoch;
         // A flag that was left out this time must not make the members refuse what they have begun.
         request.stop_partner |= running.stop_partner;
@@ -66,15 +60,10 @@ pub(super) async fn promote(connection: &Connection, arguments: &cli::SitePromot
     for warning in &watch.warnings {
         terminal::warn(warning);
     }
-    if matches!(outcome, Outcome::Interrupted | Outcome::Unknown) && can_skip_wait && !request.skip_wait {
+    if matches!(outcome, Outcome::Interrupted | Outcome::Unknown) && !request.skip_wait {
         terminal::note("to give up the commits that are not replayed yet, repeat this with --skip-wait");
     }
     Ok(outcome)
-}
-
-/// An operator that knows `skipWait` calls the agents outdated that do not.
-fn has_older_operator(cluster: &PostgresCluster) -> bool {
-    cluster.older_agents_warning().is_some() && members::condition(cluster, types::AGENT_OUTDATED).is_none()
 }
 
 fn find_running(cluster: &PostgresCluster) -> Option<SitePromote> {
@@ -104,11 +93,8 @@ fn print_stakes(site: &SiteStatus, request: &SitePromote) {
     terminal::note("keep clients away from the partner: it accepts writes until it reads of this promotion");
 }
 
-/// Warns of what makes this promotion differ from one with current agents and the manifest's spec.
+/// Warns of what makes this promotion differ from one with the manifest's spec.
 fn print_limits(cluster: &PostgresCluster) {
-    if let Some(warning) = cluster.older_agents_warning() {
-        terminal::warn(warning);
-    }
     if let Some(refusal) = members::condition(cluster, types::SPEC_VALID).filter(|it| it.status == "False") {
         terminal::warn(&format!("the site keeps its last accepted settings, because: {}", refusal.message));
     }
@@ -138,10 +124,7 @@ impl PromotionWatch {
     fn await_report(&mut self, cluster: &PostgresCluster, epoch: u64, success: String) -> Progress {
         let site = cluster.site_status().filter(|site| site.role == SiteRole::Active);
         let knows_notice = site.is_some_and(|site| site.repositories_without_notice.is_some());
-        // Agents before revision 5 report neither the promotion nor the notice.
-        let may_report_more = !knows_notice && site.is_none_or(|site| site.promotion.is_some());
-        if may_report_more && self.writable_since.get_or_insert_with(Instant::now).elapsed() < REPORT_PATIENCE
-        {
+        if !knows_notice && self.writable_since.get_or_insert_with(Instant::now).elapsed() < REPORT_PATIENCE {
             return Progress::Running("this site accepts writes, and tells its partner".to_owned());
         }
         if let Some(site) = site {

@@ -81,7 +81,6 @@ impl Sites {
         site.api.put("secrets", self.east.api.get("secrets", SECRET).unwrap());
         let repositories: Vec<Value> = self.stores.iter().map(|store| store.repository(site)).collect();
         site.change_settings(&json!({"backup": {"repositories": repositories, "schedules": []}}));
-        site.change_settings(&json!({"reportBackupDoubts": true}));
     }
 
     pub(super) async fn start(&self) -> Result<()> {

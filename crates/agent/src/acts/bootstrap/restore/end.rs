@@ -83,26 +83,6 @@ pub(super) fn is_confirmed(restored: &Restored, original: &OriginalReport) -> bo
     restored.end == Some(RestoreEnd::Target) || original.position().is_some()
 }
 
-/// Removes the doubts for which an operator before revision 5 has no fields. Without `end`, that operator does
-/// not call the restore complete.
-pub(super) fn for_older_operator(restored: Restored) -> Restored {
-    let mut known = Restored {
-        abandoned_timelines: Vec::new(),
-        later_timeline: None,
-        unconfirmed_by: None,
-        doubtful_repository: None,
-        deactivated_cron_jobs: Vec::new(),
-        missing_modules: None,
-        ..restored.clone()
-    };
-    if known == restored {
-        return restored;
-    }
-    tracing::warn!(?restored, "the restored data may lack writes, which this operator cannot report");
-    known.end = known.end.filter(|end| *end == RestoreEnd::BeforeTarget);
-    known
-}
-
 /// The segment at which the replay has ended, if the original was lost while it pushed that and later ones.
 fn unfinished_push(plan: &RestorePlan, end: &ReplayEnd) -> Option<String> {
     let missing = end.missing.clone()?;
@@ -301,14 +281,5 @@ mod tests {
         let target = RestoreTarget { timeline: Some(4), ..RestoreTarget::default() };
         let refused = verdict(target, &ended(GAP, true), None).unwrap_err();
         assert!(refused.ends_with("to {lsn: 0/7000100, timeline: 4}"), "{refused}");
-    }
-
-    #[test]
-    fn an_older_operator_gets_neither_new_fields_nor_a_false_success() {
-        let plan = plan(RestoreTarget::default()).unwrap();
-        let told = |report| for_older_operator(judge(&plan, &info(), &ended(END, true), &report).unwrap());
-        let doubtful = told(OriginalReport::Silent { name: "pg".to_owned() });
-        assert_eq!((doubtful.end, doubtful.unconfirmed_by), (None, None));
-        assert_eq!(told(OriginalReport::Nothing).end, Some(RestoreEnd::EndOfArchive));
     }
 }

@@ -1,8 +1,7 @@
 //! Finds what refuses or delays the replacement of volumes. The checks run before every step.
 
 use api::{
-    Capability, MemberStatus,
-    names::labels,
+    MemberStatus,
     requests::RequestReason as Reason,
     volume_deletion::{self, DeletionFacts, VolumeObjection},
 };
@@ -17,7 +16,6 @@ use crate::{
         },
     },
     dereference::{ObservedCluster, claims, facts::ClusterFacts},
-    validate::cluster::ValidatedCluster,
 };
 
 /// The rest of a new volume is for the WAL that arrives during the clone, and keeps `autoGrow` from starting.
@@ -42,11 +40,7 @@ fn used_bytes(observed: &ObservedCluster, pod: &str) -> Option<u64> {
     u64::try_from(reports(observed).find(|it| it.name == pod)?.used_bytes?).ok()
 }
 
-pub(super) fn check_refusals(
-    observed: &ObservedCluster,
-    cluster: &ValidatedCluster,
-    volume: &OldVolume<'_>,
-) -> Checked {
+pub(super) fn check_refusals(observed: &ObservedCluster, volume: &OldVolume<'_>) -> Checked {
     let (facts, pod) = (&observed.facts, &volume.pod);
     let lacking = lacking_members(facts);
     if lacking > 0 && !facts.is_passive(pod) {
@@ -64,15 +58,6 @@ pub(super) fn check_refusals(
             format!(
                 "the volume of {} is 80 % full and has to grow; raise storage.size, remove storage.autoGrow if the volume cannot grow, and ask again",
                 full.name
-            ),
-        );
-    }
-    if volume.shrinks() && !cluster.members_support(Capability::VolumeUsage) {
-        return stop(
-            Reason::AgentTooOld,
-            format!(
-                "some agents are too old to report whether their data fits; replace them with a new value of the annotation {}, and ask again",
-                labels::RESTARTED_AT
             ),
         );
     }
