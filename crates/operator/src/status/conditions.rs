@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     build::{plan::actions::Progress, secrets::template},
-    dereference::{ObservedCluster, claims, older_messages, pool_id::PoolId},
+    dereference::{ObservedCluster, claims, pool_id::PoolId},
     liveness,
     validate::memory,
 };
@@ -198,7 +198,7 @@ fn deleted_claims(observed: &ObservedCluster) -> impl Iterator<Item = String> {
 
 /// The problem that the status lists for this member, as reported by the member itself or by the leader.
 pub(super) fn problem(inputs: &StatusInputs<'_>, pod: &str) -> Option<String> {
-    older_messages::problem(inputs.reported_members().iter().find(|member| member.name == pod)?)
+    inputs.reported_members().iter().find(|member| member.name == pod)?.problem.clone()
 }
 
 pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
@@ -402,7 +402,7 @@ fn refused_parameters_message(pod: &str, code: RefusalCode, why: &str, in_force:
 /// The first member that refused parameters or `pg_hba.conf` lines, and why.
 fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, (RefusalCode, &'a str))> {
     let mut members = inputs.reported_members().iter();
-    members.find_map(|member| Some((member.name.as_str(), older_messages::refusal(member)?)))
+    members.find_map(|member| Some((member.name.as_str(), member.refusal()?)))
 }
 
 /// This condition exists only while the spec's pod template is rolled back to the last good one.

@@ -40,8 +40,6 @@ pub struct ValidatedCluster {
     pub observed_upgrade: Option<ObservedUpgrade>,
     /// Whether the roll-out before a major upgrade could lose a logical slot.
     pub upgrade_endangers_slots: bool,
-    /// Whether a StatefulSet has the container `next` already.
-    pub has_next_container: bool,
     pub pod_template: Option<PodTemplateSpec>,
     /// Why `pod_template` is refused. If this is set, members keep the last pod template that worked.
     pub pod_template_refusal: Option<String>,
