@@ -1,5 +1,4 @@
-//! Models zero, one or two operator processes. Each runs the current or an older version, and has a cache
-//! that may lag.
+//! Models zero, one or two operator processes. Each has a cache that may lag.
 //!
 //! Only the operator's part in the protocol is modeled. The operator:
 //! - passes the users' settings on to the members;
@@ -12,8 +11,8 @@
 //! Members then use the last settings that reached them (§1.4). After the cluster has recovered, the operator
 //! must write nothing (L2).
 //!
-//! If the record is deleted, the current version restores it from what the members have stored
-//! (`lost_record.rs`). The older version wrongly creates an uninitialised record instead (K15).
+//! If the record is deleted, the operator restores it from what the members have stored
+//! (`lost_record.rs`). A faulty process creates an uninitialised record instead (K15).
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -39,10 +38,8 @@ struct CachedView {
 #[derive(Debug)]
 pub(crate) struct OperatorProcess {
     pub(crate) life: u64,
-    /// Whether the process runs the older version, which ignores pauses, forced promotions and priorities.
-    /// That version also empties a write route that does not point at the leader, and creates an
-    /// uninitialised record if the record is missing.
-    older: bool,
+    /// Whether the process wrongly creates an uninitialised record if the record is missing.
+    faulty: bool,
     /// How far the process's cache of settings, record and write route lags, in nanoseconds.
     lag: u64,
     /// The newest settings that the process has seen, as an index into `Operators::wishes`. Never decreases.
@@ -68,9 +65,9 @@ pub struct Operators {
 }
 
 impl Operators {
-    fn start(&mut self, life: u64, older: bool, lag: u64) {
+    fn start(&mut self, life: u64, faulty: bool, lag: u64) {
         let seen = self.wishes.len().saturating_sub(1);
-        self.copies.push(OperatorProcess { life, older, lag, seen, saw: None });
+        self.copies.push(OperatorProcess { life, faulty, lag, seen, saw: None });
     }
 }
 
@@ -90,13 +87,13 @@ impl World {
         self.run_operators(&[(false, 0)]);
     }
 
-    /// Replaces all operator processes. `copies` has one `(older, lag)` pair for each new `OperatorProcess`.
+    /// Replaces all operator processes. `copies` has one `(faulty, lag)` pair for each new `OperatorProcess`.
     fn run_operators(&mut self, copies: &[(bool, u64)]) {
         let lives: Vec<u64> = copies.iter().map(|_| self.id()).collect();
         let Some(operators) = &mut self.operators else { return };
         operators.copies.clear();
-        for (life, (older, lag)) in lives.iter().zip(copies) {
-            operators.start(*life, *older, *lag);
+        for (life, (faulty, lag)) in lives.iter().zip(copies) {
+            operators.start(*life, *faulty, *lag);
         }
         for copy in lives {
             let soon = self.operators.as_mut().map_or(0, |all| all.dice.millis(10, 1_500));
@@ -104,7 +101,7 @@ impl World {
         }
     }
 
-    /// Injects a fault: for a while the operator is down, runs twice, runs the older version, or lags.
+    /// Injects a fault: for a while the operator is down, runs twice, is faulty, or lags.
     pub(crate) fn disturb_operators(&mut self) {
         let until = self.dice.millis(3_000, 25_000);
         let (what, lag) = (self.dice.between(0, 4), self.dice.millis(1_000, 12_000));
@@ -116,12 +113,12 @@ impl World {
             _ => &[(false, lag)],
         };
         self.say(|| {
-            format!("FAULT copies of the operator, older or not, and nanoseconds behind: {copies:?}")
+            format!("FAULT copies of the operator, faulty or not, and nanoseconds behind: {copies:?}")
         });
         self.run_operators(copies);
         self.later(until, Event::Heal(crate::faults::Heal::Operators));
         if what == 3 && self.dice.permille(600) {
-            // Delete the record, so that the older version creates an uninitialised one.
+            // Delete the record, so that the faulty process creates an uninitialised one.
             self.lose_record(Hidden::Missing);
         }
     }
@@ -143,7 +140,7 @@ impl World {
         self.run_operators(&[(false, lag)]);
     }
 
-    /// Returns to a single process of the current version without lag.
+    /// Returns to a single sound process without lag.
     pub(crate) fn restart_operator(&mut self) {
         self.run_operators(&[(false, 0)]);
     }
@@ -234,24 +231,24 @@ impl World {
         let seen = all.wishes.iter().rposition(|(since, _)| since + copy.lag <= self.now).unwrap_or(0);
         copy.seen = copy.seen.max(seen);
         if let Some((_, wanted)) = all.wishes.get(copy.seen).cloned() {
-            let rendered = self.render(&wanted, &all.settings, copy.older);
+            let rendered = self.render(&wanted, &all.settings);
             if rendered != *all.settings {
-                self.say(|| format!("a copy of the operator writes the settings, older: {}", copy.older));
+                self.say(|| "a copy of the operator writes the settings".to_owned());
                 self.write_settings(all, Rc::new(rendered), None);
             }
         }
-        let paused = !copy.older && all.settings.paused;
+        let paused = all.settings.paused;
         // The record and the route come from the cache, but the list of pods is always current.
         if let Some(CachedView { record, route, .. }) = copy.saw.clone().filter(|_| !paused) {
             self.patch_images(&record);
-            self.check_route(all, copy.older, &record, route);
+            self.check_route(all, route);
             let writable =
                 record.leader.as_ref().is_some_and(|leader| route == Some((record.epoch, leader.boot)));
-            if !copy.older && writable {
+            if writable {
                 self.check_lost_nodes(all, &record);
             }
         }
-        if copy.older {
+        if copy.faulty {
             self.create_record(all);
         } else if !paused {
             self.restore_record_if_missing(all, copy.life);
@@ -265,11 +262,7 @@ impl World {
 
     /// Builds the members' settings from the users' settings (`wanted`), and marks members on lost nodes as
     /// leaving. While the cluster is paused, keeps the previous settings (`told`) and only sets `paused`.
-    fn render(&self, wanted: &Settings, told: &Settings, older: bool) -> Settings {
-        if older {
-            let priorities = std::collections::BTreeMap::new();
-            return Settings { paused: false, forced: None, switchover: None, priorities, ..wanted.clone() };
-        }
+    fn render(&self, wanted: &Settings, told: &Settings) -> Settings {
         if wanted.paused {
             return Settings { paused: true, ..told.clone() };
         }
@@ -281,20 +274,13 @@ impl World {
 
     /// Empties the write route if the pod that it points at is gone. The operator reads the route first and
     /// then lists the pods. Its write succeeds only if the route has not changed since it was read (K3).
-    fn check_route(
-        &mut self,
-        all: &mut Operators,
-        older: bool,
-        record: &Record,
-        route: Option<(Epoch, Boot)>,
-    ) {
+    fn check_route(&mut self, all: &mut Operators, route: Option<(Epoch, Boot)>) {
         let Some((epoch, boot)) = route.filter(|(_, boot)| *boot != Boot(0)) else { return };
         let there = self
             .members
             .iter()
             .any(|member| !member.zombie && member.pod.as_ref().is_some_and(|pod| pod.boot == boot));
-        let leads = record.leader.as_ref().is_some_and(|leader| leader.boot == boot);
-        if !there || (older && !leads) {
+        if !there {
             let delay = all.dice.millis(1, 60);
             self.later(delay, Event::EmptyRoute { seen: (epoch, boot) });
         }
@@ -391,7 +377,7 @@ impl World {
         }
     }
 
-    /// Replaces a missing record by an uninitialised one, as only the older version does (K15). Does nothing
+    /// Replaces a missing record by an uninitialised one, as only a faulty process does (K15). Does nothing
     /// until every member has stored the newest record. A member that lacks the newest record might not
     /// detect the replacement, and no protocol could stay safe in that case.
     fn create_record(&mut self, all: &mut Operators) {
@@ -403,7 +389,7 @@ impl World {
         if self.api.hidden != Some(Hidden::Missing) || something || !all_know {
             return;
         }
-        self.say(|| "an older copy of the operator makes an uninitialised record".to_owned());
+        self.say(|| "a faulty copy of the operator makes an uninitialised record".to_owned());
         let old = std::mem::replace(&mut self.api.record, Record::uninitialised("cluster"));
         self.api.newest = Some(old);
         self.api.hidden = None;

@@ -175,12 +175,6 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
     }
     if kind.features.has(Feature::Volumes) {
         world.start_disks();
-    } else if seed % 5 == 4 {
-        // Beside older agents, the other rules must hold without those for shortened logs.
-        world.settings.compares_logs = false;
-        for member in &mut world.members {
-            member.settings.compares_logs = false;
-        }
     }
     if kind.features.has(Feature::Proxies) {
         world.proxy_wait = proxy_wait(&mut world.dice);

@@ -311,7 +311,7 @@ fn act(world: &mut World, words: &[&str]) -> anyhow::Result<()> {
 fn change_settings(world: &mut World, what: &[&str]) -> anyhow::Result<()> {
     match what {
         ["acks", acks] => world.settings.acks = acks.parse()?,
-        ["older-agents"] => world.settings.compares_logs = false,
+        ["no-log-comparison"] => world.settings.compares_logs = false,
         ["paused"] => world.settings.paused = true,
         ["unpaused"] => world.settings.paused = false,
         ["block"] => world.settings.when_short = WhenShort::Block,
