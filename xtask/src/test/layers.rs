@@ -235,8 +235,13 @@ fn from_each_revision(case: &TestCase, chosen: &str) -> Result<Vec<TestCase>> {
     let unreleased = Some(chosen).filter(|chosen| !earlier::RELEASES.contains(chosen));
     let variants = earlier::RELEASES.into_iter().chain(unreleased).map(|revision| {
         let owned = revision.to_owned();
+        // The operator holds the clusters of all releases before the last one.
+        let is_held = earlier::RELEASES.iter().rev().skip(1).any(|release| *release == revision);
         let variant = case.variant(revision, move |command| {
             command.env("MATRIARCH_EARLIER_TREE", earlier::load(&owned, "dev")?);
+            if is_held {
+                command.env("MATRIARCH_EARLIER_IS_HELD", "1");
+            }
             Ok(())
         })?;
         let row = if unreleased == Some(revision) { LedgerRow::Nowhere } else { LedgerRow::OwnIfLong };

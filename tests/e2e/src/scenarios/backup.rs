@@ -171,25 +171,30 @@ async fn begin_restore(
 }
 
 /// Starts restoring a cluster that `bootstrap.restore.cluster` names. Adds `change` to the new cluster's spec.
-async fn begin_copy(world: &E2eWorld, original: &Cluster, name: &str, change: &Value) -> Result<Cluster> {
+pub(super) async fn begin_copy(
+    world: &E2eWorld,
+    original: &Cluster,
+    name: &str,
+    change: &Value,
+) -> Result<Cluster> {
     let mut spec = json!({"instances": 1, "bootstrap": {"restore": {"cluster": original.name}}});
     merge(&mut spec, change);
     Cluster::minimal(world, &original.namespace, &json!({"metadata": {"name": name}, "spec": spec})).await
 }
 
 /// Waits until the restored cluster is ready, and checks that its table `kept` holds the `expected` values.
-async fn expect_rows(world: &E2eWorld, copy: &Cluster, expected: &str) -> Result<()> {
+pub(super) async fn expect_rows(world: &E2eWorld, copy: &Cluster, expected: &str) -> Result<()> {
     copy.wait_until_whole(world, 1, RESTORE_TIMEOUT).await?;
     ensure_rows(world, copy, expected).await
 }
 
-async fn ensure_rows(world: &E2eWorld, copy: &Cluster, expected: &str) -> Result<()> {
+pub(super) async fn ensure_rows(world: &E2eWorld, copy: &Cluster, expected: &str) -> Result<()> {
     let rows = sql(world, copy, "SELECT string_agg(a::text, ',' ORDER BY a) FROM kept").await?;
     ensure!(rows == expected, "{} has the rows {rows:?} instead of {expected}", copy.name);
     Ok(())
 }
 
-async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<StoredBackup> {
+pub(super) async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &str) -> Result<StoredBackup> {
     let objects = world.api::<PostgresBackup>(&cluster.namespace);
     let spec = serde_json::from_value(json!({"cluster": {"name": cluster.name}, "type": "full"}))?;
     objects.create(&PostParams::default(), &PostgresBackup::new(name, spec)).await?;

@@ -19,7 +19,7 @@ use crate::steps::sql;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
 
-const ROLE: &str = "PostgresRole";
+pub(super) const ROLE: &str = "PostgresRole";
 const DATABASE: &str = "PostgresDatabase";
 /// Longer than the interval at which the leader tries a refused resource again.
 const TIMEOUT: Duration = Duration::from_secs(90);
@@ -96,32 +96,11 @@ impl Teams {
         Ok(teams)
     }
 
-    /// With the second release, a grant reaches any role. Returns the state that an upgrade must keep.
-    pub(super) async fn grant_across(&self, world: &E2eWorld, cluster: &Cluster) -> Result<String> {
-        let grants = json!([{"role": "reports", "access": "read"}, {"role": "audit", "access": "read"}]);
-        self.set_grants(world, &grants).await?;
-        expect(world, (&self.a, DATABASE, "shop"), types::READY, "True", "").await?;
-        ensure!(self.run_as(world, &self.b, "reports", READ).await? == ROW);
-        Self::objects(world, cluster).await
-    }
-
-    /// Like [`Self::grant_across`], for the later releases, in which a grant names the other namespace.
+    /// Lets team B's role `audit` read. Returns the state that an upgrade or a restore must keep.
     pub(super) async fn grant_by_namespace(&self, world: &E2eWorld, cluster: &Cluster) -> Result<String> {
         self.set_grants(world, &json!([{"role": "audit", "namespace": self.b, "access": "read"}])).await?;
         expect(world, (&self.a, DATABASE, "shop"), types::READY, "True", "").await?;
         Self::objects(world, cluster).await
-    }
-
-    /// After the operator's upgrade, the mistaken grant is revoked, and the other one stays with a warning.
-    pub(super) async fn expect_grants_reviewed(&self, world: &E2eWorld) -> Result<()> {
-        self.expect_isolation(world).await?;
-        self.set_grants(world, &json!([{"role": "audit", "access": "read"}])).await?;
-        self.expect_warning(world).await
-    }
-
-    pub(super) async fn expect_warning(&self, world: &E2eWorld) -> Result<()> {
-        let advice = format!("`namespace: {}`", self.b);
-        expect(world, (&self.a, DATABASE, "shop"), types::ROLE_OF_OTHER_NAMESPACE, "True", &advice).await
     }
 
     /// After the members' upgrade, the role that the earlier release made goes back to its namespace.
@@ -252,7 +231,7 @@ impl Teams {
 /// The namespace, kind and name of a resource.
 type Named<'a> = (&'a str, &'a str, &'a str);
 
-fn resources(world: &E2eWorld, namespace: &str, kind: &str) -> Api<DynamicObject> {
+pub(super) fn resources(world: &E2eWorld, namespace: &str, kind: &str) -> Api<DynamicObject> {
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("matriarch.dev", "v1alpha1", kind));
     Api::namespaced_with(world.client.clone(), namespace, &kind)
 }
