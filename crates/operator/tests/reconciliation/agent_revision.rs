@@ -10,9 +10,11 @@ use operator::{
     status::{StatusInputs, compute_status},
     validate::{cluster::ValidatedCluster, validate},
 };
+use serde_json::json;
 
 use crate::common::{
-    accepted, default_template, defaults, member_pod, observed_at, plain_settings, rolled_out, with_spec,
+    accepted, default_template, defaults, member_pod, observed_at, parse, plain_settings, rolled_out,
+    with_spec,
 };
 
 mod proxies;
@@ -124,4 +126,33 @@ fn logical_replication_replaces_older_members_and_applies_afterwards() {
     let (begun, _) = reconcile(&cluster, &running(2));
     assert!(begun.choices.agent_image != OLD_IMAGE && !plain_settings(&begun).logical_replication);
     assert!(plain_settings(&reconcile(&cluster, &rolled_out(&begun)).0).logical_replication);
+}
+
+#[test]
+fn an_unknown_revision_never_counts_as_an_old_one() {
+    const OWN: &str = "  podTemplate: {spec: {initContainers: [{name: install-agent, image: mine}]}}";
+    let oldest = |spec: &str, objects: &ObservedObjects| {
+        reconcile(&with_spec(spec), objects).0.choices.oldest_agent().0
+    };
+    // 0.2.0 has stored 0 for a revision that it did not know.
+    let mut own = accepted(OWN);
+    (own.choices.agent_revision, own.choices.former_agent_revision) =
+        (AgentRevision(5), Some(AgentRevision(0)));
+    let settings = Some(config_map::settings(&own, &plain_settings(&own)).unwrap());
+    let own = ObservedObjects { settings, ..rolled_out(&own) };
+    assert_eq!(oldest(OWN, &own), 5, "an image of the user");
+    assert_eq!(oldest(OWN, &ObservedObjects { templates: None, ..own }), 5, "and lost choices");
+    let mut guessed = reconcile(&with_spec(""), &running(5)).0;
+    guessed.choices.agent_revision = AgentRevision(0);
+    assert_eq!(oldest("", &rolling(&guessed, &running(5))), 5, "ConfigMaps that were lost under 0.2.0");
+
+    // A copy from Velero or a snapshot of etcd may have any part of the objects.
+    let mut lost = ObservedObjects { templates: None, ..running(6) };
+    assert_eq!(oldest("", &lost), 6, "lost ConfigMaps");
+    lost.stateful_set.as_mut().unwrap().metadata.annotations = None;
+    assert_eq!(oldest("", &lost), 5, "and a StatefulSet of 0.2.0");
+    let mut adopted = ObservedObjects { stateful_set: None, claims: vec![parse(json!({}))], ..lost };
+    assert_eq!(oldest("", &adopted), 6, "only volumes");
+    adopted.pods.push(member_pod(0, true));
+    assert_eq!(oldest("", &adopted), 5, "and a pod");
 }
