@@ -35,7 +35,7 @@ pub mod types {
     pub const UPGRADE_BLOCKED: &str = "UpgradeBlocked";
     /// True when the operator knows of a newer minor version of PostgreSQL than a member runs.
     pub const IMAGE_OUTDATED: &str = "ImageOutdated";
-    /// True while a member may run an agent of an earlier revision, which can do less than the operator's.
+    /// True while a member may run an agent of an earlier revision, which can do less than the operator's. The message says how to update it.
     pub const AGENT_OUTDATED: &str = "AgentOutdated";
     /// True when a member needs a restart to apply changed parameters.
     pub const PENDING_RESTART: &str = "PendingRestart";
@@ -84,7 +84,7 @@ pub mod types {
     pub const RESTORE_DRILL_PASSED: &str = "RestoreDrillPassed";
     /// True when the Services `<cluster>-pgproxy` and `<cluster>-pgproxy-read` route to as many session proxies as the spec asks for.
     pub const PROXY_READY: &str = "ProxyReady";
-    /// True while a session proxy or a sidecar is so old that it can report a lost transaction as committed; Unknown while the leader has not reported their revisions.
+    /// True while a session proxy or a sidecar is older than the last release; Unknown while the leader has not reported their revisions.
     pub const PROXY_OUTDATED: &str = "ProxyOutdated";
     /// True unless a certificate is missing, expired or overdue for renewal, or the certificate from `spec.tls` cannot be used.
     pub const CERTIFICATES_VALID: &str = "CertificatesValid";
@@ -176,12 +176,10 @@ pub mod reasons {
     pub const SOURCE_UNCHANGED: &str = "SourceUnchanged";
     /// The source could not tell whether it was written to, for example because it is a standby.
     pub const CHANGES_UNKNOWN: &str = "ChangesUnknown";
-    /// The members' agent is too old to support what the spec asks for.
+    /// The members' agent is older than the last release, so the operator holds the cluster until it is stopped.
     pub const AGENT_TOO_OLD: &str = "AgentTooOld";
-    /// The members' agent is older than the operator's, but knows every field that the spec sets.
+    /// An agent or a session proxy has an earlier revision, and should be replaced.
     pub const OLDER_REVISION: &str = "OlderRevision";
-    /// A session proxy can report a lost transaction as committed, and must be replaced.
-    pub const MAY_LOSE_COMMITS: &str = "MayLoseCommits";
     /// The leader has not reported the revision of every session proxy.
     pub const REVISION_UNKNOWN: &str = "RevisionUnknown";
     /// No session proxy needs to be replaced.

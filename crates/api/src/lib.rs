@@ -36,7 +36,7 @@ pub mod text;
 pub mod trial_restore;
 pub mod volume_deletion;
 
-pub use agent_revision::{AgentRevision, Capability, OlderMembers};
+pub use agent_revision::AgentRevision;
 pub use backups::PostgresBackup;
 pub use cluster::status::PodCheck;
 pub use cluster::{

@@ -24,6 +24,7 @@ mod common_metadata;
 pub mod dry_run;
 mod duties;
 mod error;
+mod hold;
 mod major_upgrade;
 mod members;
 mod missing_objects;
@@ -45,6 +46,7 @@ mod wal_switch;
 pub use applier::Applier;
 use duties::{Duties, Duty};
 pub use error::ApplyError;
+pub use hold::apply_hold;
 pub use missing_objects::MissingObjects;
 pub use renewal::renew_certificates;
 
@@ -157,7 +159,7 @@ pub struct Changes {
     pub default_proxy_removed: bool,
 }
 
-/// Runs every duty that nothing holds back. `desired` is `None` if the spec is refused.
+/// Runs every duty that nothing holds back. `desired` is `None` if the spec is refused or the cluster is held.
 pub async fn apply(
     applier: &Applier,
     observed: &ObservedCluster,

@@ -102,14 +102,14 @@ impl DesiredCluster {
     }
 }
 
-/// Returns `None` if the spec is invalid. The operator then applies nothing from the spec, but it still
+/// Returns `None` if the spec is invalid or the cluster is held. The operator then builds nothing, but it still
 /// empties stale EndpointSlices, renews certificates and reports the cluster's status.
 pub fn build(
     observed: &ObservedCluster,
     validation: &Validation,
     operator_pods: &OperatorPods,
 ) -> Option<DesiredCluster> {
-    let cluster = validation.cluster.as_ref().ok()?;
+    let cluster = validation.cluster.as_ref().ok().filter(|_| validation.hold.is_none())?;
     let templates = PoolTemplates::decide(observed, cluster);
     let members = build_members(observed, cluster, &templates);
     let objects = objects::build_objects(observed, cluster, &members.plan, operator_pods);

@@ -18,7 +18,7 @@ use kube::{
 use kubernetes::Guarded;
 
 use crate::{
-    apply::{ApplyOutcome, apply, renew_certificates},
+    apply::{ApplyOutcome, apply, apply_hold, renew_certificates},
     build::{build, certificates::rotation::RotationProgress, plan::actions::Progress},
     dereference::{
         chosen_passwords::ClusterLogin,
@@ -28,7 +28,7 @@ use crate::{
     lost_record,
     runner::{Reconciler, Retry, with_timeout},
     status::{StatusInputs, report_queued, report_status},
-    validate::validate,
+    validate::{hold::forget_old_templates, validate},
     watches::{Root, build_controller, scoped},
 };
 
@@ -84,12 +84,14 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
         ControlFlow::Continue(ask_again) => ask_again,
         ControlFlow::Break(action) => return Ok(action),
     };
+    forget_old_templates(&mut observed, &context.defaults);
     if let Some(queue) = &context.update_queue {
         observed.turn = queue.ask(&observed, &context.defaults);
     }
     let validation = validate(&observed, &context.defaults);
     let desired = build(&observed, &validation, &context.operator_pods);
-    let applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
+    let mut applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
+    Box::pin(apply_hold(calls, &observed, &validation, &mut applied)).await;
     let leader_answers = Box::pin(leader_probe::probe_if_in_doubt(&observed)).await;
     let results = StatusInputs {
         leader_answers,

@@ -160,6 +160,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     let ready = existing.clone().filter(|member| member.ready).count();
     // A major upgrade changes the stored choices even while the spec is refused.
     let upgraded = facts.upgrade.as_ref().and(objects.templates.as_ref()).and_then(Choices::from_config_map);
+    let kept = inputs.hold.as_ref().map(|hold| &*hold.choices).or(upgraded.as_ref());
     PostgresClusterStatus {
         observed_generation: cluster.metadata.generation,
         phase: Some(ready::phase(inputs)),
@@ -182,7 +183,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
         correctable: inputs.correctable.clone(),
         requests: inputs.requests.clone(),
         upgrade: inputs.upgrade.clone(),
-        pinned: inputs.choices.as_ref().or(upgraded.as_ref()).map(Choices::to_status).or(before.pinned),
+        pinned: inputs.choices.as_ref().or(kept).map(Choices::to_status).or(before.pinned),
         pod_check: Some(Box::new(pod_check(inputs))),
         conditions: merge(&before.conditions, conditions::all(inputs), cluster.metadata.generation, *now),
         ..PostgresClusterStatus::default()

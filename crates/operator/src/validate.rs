@@ -29,6 +29,7 @@ use crate::{
     ownership::owner_reference,
 };
 
+mod agent_revision;
 mod backup;
 pub mod backup_key;
 pub mod choices;
@@ -36,6 +37,7 @@ pub mod cluster;
 mod dns_names;
 mod fixed_fields;
 pub mod growth;
+pub mod hold;
 pub mod image_update;
 mod import;
 mod ineffective;
@@ -53,6 +55,7 @@ mod restore_source;
 use choices::EarlierChoices;
 use cluster::ValidatedCluster;
 use growth::Growth;
+use hold::Hold;
 use image_update::ImageReport;
 use refusal::{SpecRefusal, SpecRefusals};
 
@@ -60,6 +63,8 @@ use refusal::{SpecRefusal, SpecRefusals};
 pub struct Validation {
     /// The cluster with all omitted values filled in, or why its spec is refused.
     pub cluster: Result<ValidatedCluster, SpecRefusal>,
+    /// Set if the members' agent is too old. Even an accepted spec is then not applied.
+    pub hold: Option<Hold>,
     /// How the image of PostgreSQL compares with the operator's default.
     pub image: ImageReport,
     /// The fields that a user may correct although there is data.
@@ -107,6 +112,8 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
         correctable: fixed_fields::find_correctable(observed, &earlier),
         is_login_assumed: earlier.is_login_forgotten
             && observed.cluster.spec.postgres.superuser_login.is_none(),
+        // With a refused spec, the members could not start again.
+        hold: earlier.hold.map(|hold| Hold { stops: hold.stops && cluster.is_ok(), ..hold }),
         cluster,
     }
 }

@@ -15,11 +15,6 @@ pub const STATE_INTERVAL: Duration = Duration::from_millis(200);
 /// The agent revision of this source, which a proxy reports as its own.
 pub const REVISION: u32 = 6;
 
-/// The first proxies did not report their revision.
-const fn unreported_revision() -> u32 {
-    2
-}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[expect(clippy::large_enum_variant, reason = "nearly all messages are events")]
@@ -165,8 +160,8 @@ pub struct ProxyState {
     /// The number of the receiver's [`Phase::Stopping`], if the proxy has no open transaction left there, and begins none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub quiet_for: Option<u64>,
-    /// The sender's [`REVISION`].
-    #[serde(default = "unreported_revision")]
+    /// The sender's [`REVISION`], or 0 if it is too old to say.
+    #[serde(default)]
     pub revision: u32,
 }
 

@@ -102,7 +102,7 @@ impl HeardProxies {
             oldest_sidecar: self.newest(ProxyKind::Sidecar).map(revision).min(),
             outdated_sidecars: self
                 .newest(ProxyKind::Sidecar)
-                .filter(|proxy| revision(proxy) < AgentRevision::OLDEST_SAFE_PROXY)
+                .filter(|proxy| !revision(proxy).is_supported())
                 .take(MAX_NAMED_SIDECARS)
                 .map(|proxy| proxy.state.pod.chars().take(MAX_POD_NAME_CHARS).collect())
                 .collect(),
@@ -159,21 +159,17 @@ mod tests {
     }
 
     #[test]
-    fn released_sidecars_are_reported_until_they_are_gone() {
-        let sample = std::path::Path::new("../../tests/released/v3/from-proxy/state.json");
-        let wire::proxy::FromProxy::State(released) = crate::samples::read(sample) else {
-            panic!("no state")
-        };
+    fn old_sidecars_are_reported_until_they_are_gone() {
         let mut heard = HeardProxies { listening_since: Some(millis(0)), ..HeardProxies::default() };
         for number in 0..7 {
-            let old = ProxyState { revision: released.revision, ..state(&number.to_string()) };
+            let old = ProxyState { revision: 4, ..state(&number.to_string()) };
             heard.receive(number, ProxyKind::Sidecar, old, millis(100));
         }
         heard.receive(7, ProxyKind::Sidecar, state("0-new"), millis(1000));
         heard.receive(8, ProxyKind::Service, state("a"), millis(1000));
         assert_eq!(heard.revisions(millis(1000)), None, "others may not have connected yet");
         let (report, current) = (heard.revisions(millis(2000)).unwrap(), Some(AgentRevision::CURRENT));
-        assert_eq!((report.oldest, report.oldest_sidecar), (current, Some(AgentRevision(2))));
+        assert_eq!((report.oldest, report.oldest_sidecar), (current, Some(AgentRevision(4))));
         assert_eq!(report.outdated_sidecars, ["0", "1", "2", "3", "4"]);
         heard.forget_after(Duration::from_secs(2), millis(2500));
         let report = heard.revisions(millis(2500)).unwrap();

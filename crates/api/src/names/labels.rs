@@ -73,6 +73,9 @@ pub const COMMON_METADATA: &str = "matriarch.dev/common-metadata";
 /// Annotation on the proxies' Deployment and a volume repository's StatefulSet: a digest of the pod template
 /// without `spec.commonMetadata`.
 pub const TEMPLATE_DIGEST: &str = "matriarch.dev/template-digest";
+/// Annotation on a PostgresCluster whose `podTemplate` names the agent's image: the revision of that agent. On the
+/// StatefulSet, the operator notes the lowest revision that a member may run.
+pub const AGENT_REVISION: &str = "matriarch.dev/agent-revision";
 /// Annotation on the StatefulSet while a pod is missing: the pod's name and the current minute. Each change
 /// of the value makes the StatefulSet controller retry creating the pod.
 pub const ASKED_FOR: &str = "matriarch.dev/asked-for";

@@ -60,6 +60,8 @@ pub(super) enum Duty {
     Renewal,
     /// The search for deleted objects, while the spec is refused or paused.
     MissingObjects,
+    /// The stop of a cluster that is held.
+    Stop,
 }
 
 impl Duty {
@@ -87,6 +89,7 @@ impl Duty {
             | Self::Requests
             | Self::Replay
             | Self::MissingObjects
+            | Self::Stop
             | Self::Renewal => &[],
             Self::FirstPasswords => &[Self::SuperuserSecret, Self::AppSecret],
             // Clients learn of a new authority from the application's Secret.

@@ -5,7 +5,7 @@ use k8s_openapi::api::{
     core::v1::{PersistentVolumeClaim, Pod},
 };
 use kube::ResourceExt as _;
-use kubernetes::{delete::Deletion, pods::PodFacts};
+use kubernetes::{Calls, delete::Deletion, pods::PodFacts};
 
 use super::{applier::Applier, common_metadata, error::ApplyError, storage};
 use crate::{
@@ -69,21 +69,23 @@ pub(super) async fn apply(
     spec.volume_claim_templates = Some(vec![new_claim]);
     storage::apply_stateful_set(applier, cluster, existing.as_ref(), &stateful_set).await?;
     let Some(claim) = claim.filter(is_bound) else { return patched };
-    if let Some(size) = resize::new_request(&claim, *size) {
-        storage::resize_claim(
-            calls,
-            &claim,
-            size,
-            resize::SizeSource::Field("backup.repositories.volume.size"),
-        )
-        .await?;
-    }
+    grow(calls, &claim, *size).await?;
     match claims::storage_class(&claim).zip(storage_class.as_ref()) {
         Some((class, wanted)) if class != wanted => {
             Err(ApplyError::BackupVolumeClass { claim: claim.name_any(), class: class.clone() })
         }
         _ => patched,
     }
+}
+
+pub(super) async fn grow(
+    calls: &Calls,
+    claim: &PersistentVolumeClaim,
+    size: api::Size,
+) -> Result<(), ApplyError> {
+    let Some(size) = resize::new_request(claim, size) else { return Ok(()) };
+    storage::resize_claim(calls, claim, size, resize::SizeSource::Field("backup.repositories.volume.size"))
+        .await
 }
 
 /// Whether the pod is not ready, and has an earlier template than its StatefulSet. Kubernetes 1.35.0 to 1.35.3

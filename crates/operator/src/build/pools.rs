@@ -53,7 +53,8 @@ impl PoolTemplates {
         let default = kept.unwrap_or_else(|| {
             let wanted = pod::template(cluster, &cluster.default_pool());
             let pool = facts.default_pool();
-            let recovered = template::recover_memory(observed, &pool, &wanted);
+            let recovered = template::recover_memory(observed, &pool, &wanted)
+                .filter(|_| !cluster.choices.is_agent_unproved);
             let mut memory = recovered.unwrap_or_else(|| memory.clone());
             served_image::keep(observed, &wanted, &mut memory);
             template::decide_template(facts, &pool, wanted, &memory)
@@ -173,7 +174,9 @@ fn decide_named(
     cluster: &ValidatedCluster,
     pool: &PoolFacts,
 ) -> Option<ActiveTemplate> {
-    let in_force = observed.objects.stateful_set_of(&pool.id);
+    // A stopped pool may still have the template of an agent that is too old.
+    let may_be_old = cluster.choices.is_agent_unproved && pool.replicas == Some(0);
+    let in_force = observed.objects.stateful_set_of(&pool.id).filter(|_| !may_be_old);
     let in_force = in_force.map(|set| template::keep(set.spec.template.clone(), TemplateMemory::default()));
     let memory = served_image::usable_memory(observed, pool);
     if (pool.is_leaving() || observed.keeps_old_template(pool)) && in_force.is_some() {
@@ -182,7 +185,8 @@ fn decide_named(
         template::keep_last_good(&memory).or(in_force)
     } else {
         let wanted = pod::template(cluster, &values_of(cluster, pool));
-        let mut memory = template::recover_memory(observed, pool, &wanted).unwrap_or(memory);
+        let recovered = template::recover_memory(observed, pool, &wanted).filter(|_| !may_be_old);
+        let mut memory = recovered.unwrap_or(memory);
         if !pool.is_passive() {
             served_image::keep(observed, &wanted, &mut memory);
         }

@@ -20,7 +20,7 @@ pub enum SizeSource {
 }
 
 /// Returns `None` if a member's claim stays as it is.
-pub(super) fn of_member(
+pub(crate) fn of_member(
     cluster: &ValidatedCluster,
     claim: &PersistentVolumeClaim,
 ) -> Option<(PersistentVolumeClaim, Size, SizeSource)> {

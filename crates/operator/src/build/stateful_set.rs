@@ -31,6 +31,9 @@ pub fn build(
     mut template: PodTemplateSpec,
 ) -> StatefulSet {
     let mut metadata = metadata::owned(cluster, pool.id.stateful_set(&cluster.name));
+    // This note outlasts the loss of the ConfigMaps.
+    let oldest_agent = cluster.choices.oldest_agent().to_string();
+    metadata.annotations.get_or_insert_default().insert(labels::AGENT_REVISION.to_owned(), oldest_agent);
     let mut claim = claim(cluster, pool);
     // The stored templates and their hashes lack these entries, so a change starts no roll-out.
     for part in [&mut metadata, &mut claim.metadata, template.metadata.get_or_insert_default()] {

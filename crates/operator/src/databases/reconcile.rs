@@ -141,6 +141,14 @@ impl Round<'_> {
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
             return Ok(Some(Action::await_change()));
         }
+        let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
+        if pinned.is_some_and(|pinned| !pinned.oldest_agent.is_supported()) {
+            let why = format!(
+                "the cluster {name} is held, so nothing is changed in it; see its condition AgentOutdated"
+            );
+            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::AGENT_TOO_OLD, why)).await;
+            return Ok(Some(Action::requeue(IDLE_INTERVAL)));
+        }
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));
         known.retain(|_, place| unreadable.contains(place));
         if !unreadable.is_empty() && !self.report_unreadable(cluster, &all, &unreadable).await {

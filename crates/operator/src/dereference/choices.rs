@@ -43,6 +43,13 @@ pub struct Choices {
     /// been ready with `agent_image`, because a failed roll-out brings the former agent back.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub former_agent_revision: Option<AgentRevision>,
+    /// The revision of the agent's image that `spec.podTemplate` names. Members then do not run `agent_image`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub own_agent_revision: Option<AgentRevision>,
+    /// Whether the agent has replaced one that was too old, and not all members have been ready with it yet. There
+    /// is nothing to roll back to meanwhile.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_agent_unproved: bool,
     /// Whether the platform (OpenShift) assigns the user and group IDs. If false, the spec's defaults apply.
     /// This choice never changes once there is data, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -113,7 +120,8 @@ impl Choices {
 
     /// The lowest revision of the agent that a member runs, or would run again after a rollback.
     pub fn oldest_agent(&self) -> AgentRevision {
-        self.former_agent_revision.map_or(self.agent_revision, |former| former.min(self.agent_revision))
+        let chosen = self.own_agent_revision.unwrap_or(self.agent_revision);
+        self.former_agent_revision.map_or(chosen, |former| former.min(chosen))
     }
 
     /// The upgrade, until it is committed.

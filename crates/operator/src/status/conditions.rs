@@ -40,8 +40,7 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(
         app.and_then(|(secret, wanted)| template::condition("spec.appSecretTemplate", secret, wanted)),
     );
-    let choices = inputs.choices.as_ref();
-    all.extend(choices.and_then(|it| agent_revision::agent_outdated(&inputs.observed.cluster, it)));
+    all.extend(agent_revision::agent_outdated(inputs));
     all.extend(passwords::differ(inputs));
     all.extend(passwords::suspicious(inputs.observed));
     all.extend(proxy::proxy_ready(inputs));
@@ -104,7 +103,6 @@ pub(super) fn describe<'a>(all: impl Iterator<Item = (Option<&'a str>, &'a str)>
 
 fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
     let cluster = &inputs.observed.cluster;
-    let ignored = inputs.ignored_fields();
     let (status, reason, message) = match &inputs.progress {
         _ if cluster.spec.paused => {
             (false, reasons::PAUSED, "spec.paused is set: the operator only renews certificates")
@@ -112,11 +110,13 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
         Progress::Settled if inputs.observed.facts.outdated_record.is_some() => {
             (false, reasons::RECORD_OUTDATED, "no pod is replaced while the record is outdated; see Ready")
         }
-        Progress::Settled => match (&ignored, inputs.open_upgrade(), &inputs.postponed) {
-            (Some(why), ..) => (false, reasons::AGENT_TOO_OLD, why.as_str()),
-            (None, Some(why), _) => (false, reasons::UPGRADE_WAITS, why),
-            (None, None, Some(why)) => (false, reasons::SHADOW_HELD, why.as_str()),
-            (None, None, None) => (false, reasons::SETTLED, "everything is as the spec says"),
+        Progress::Settled if inputs.hold.is_some() => {
+            (false, reasons::AGENT_TOO_OLD, "the cluster is held; see AgentOutdated")
+        }
+        Progress::Settled => match (inputs.open_upgrade(), &inputs.postponed) {
+            (Some(why), _) => (false, reasons::UPGRADE_WAITS, why),
+            (None, Some(why)) => (false, reasons::SHADOW_HELD, why.as_str()),
+            (None, None) => (false, reasons::SETTLED, "everything is as the spec says"),
         },
         Progress::Upgrading(what) => (true, reasons::UPGRADING, what.as_str()),
         Progress::Scaling(what) => (true, reasons::SCALING, what.as_str()),
@@ -262,9 +262,6 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             no(reasons::PARAMETERS_REFUSED, message)
         }
         (None, None) => {
-            if let Some(why) = inputs.ignored_fields() {
-                return no(reasons::AGENT_TOO_OLD, why);
-            }
             if let Some(why) = logical_slots::find_remaining(&inputs.observed.cluster) {
                 return no(reasons::SLOTS_REMAIN, why);
             }
@@ -282,10 +279,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             let upgrade = inputs.choices.as_ref().and_then(|choices| spec.upgrade_from(choices.version));
             let warnings: Vec<String> = [
                 continue_warning(&inputs.observed.cluster).filter(|_| {
-                    inputs
-                        .choices
-                        .as_ref()
-                        .is_none_or(|it| it.oldest_agent().supports(api::Capability::SafeDefaults))
+                    inputs.choices.as_ref().is_none_or(|it| it.oldest_agent().all_members_current())
                 }),
                 crate::validate::backup_key::find_warning(inputs.observed),
                 memory::find_warning(spec, nodes),

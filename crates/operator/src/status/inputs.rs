@@ -8,7 +8,7 @@ use api::{
 };
 use kubernetes::endpoint_slices::{IpFamily, slice_name};
 
-use super::major_upgrade;
+use super::{agent_revision::describe_hold, major_upgrade};
 use crate::{
     apply::{ApplyError, ApplyOutcome, MissingObjects},
     build::{
@@ -17,14 +17,15 @@ use crate::{
         plan::actions::{HeldMember, Progress},
     },
     dereference::{ObservedCluster, choices::Choices, facts::MemberFacts},
-    validate::{Validation, image_update::ImageReport, refusal::SpecRefusal},
+    validate::{Validation, hold::Hold, image_update::ImageReport, refusal::SpecRefusal},
 };
 
 #[derive(Debug)]
 pub struct StatusInputs<'a> {
     pub observed: &'a ObservedCluster,
-    /// Version and images that the operator chose; `None` when the spec is refused.
+    /// Version and images that the operator chose; `None` when the spec is refused or the cluster is held.
     pub choices: Option<Choices>,
+    pub hold: Option<Hold>,
     pub progress: Progress,
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
@@ -66,6 +67,7 @@ impl<'a> StatusInputs<'a> {
         Self {
             observed,
             choices: None,
+            hold: None,
             progress: Progress::Settled,
             halted: None,
             held: None,
@@ -98,14 +100,13 @@ impl<'a> StatusInputs<'a> {
     ) -> Self {
         let inputs = Self {
             image: validation.image.clone(),
+            hold: validation.hold.clone(),
             correctable: validation.correctable.clone(),
             lost_record,
-            resize_obstacle: match desired {
-                None => Some("the spec is refused; correct what the condition SpecValid names".to_owned()),
-                Some(desired) if desired.cluster.spec.paused => {
-                    Some("spec.paused is set; remove it".to_owned())
-                }
-                Some(_) => applied.resize_error().map(ApplyError::message),
+            resize_obstacle: match &validation.cluster {
+                Err(_) => Some("the spec is refused; correct what the condition SpecValid names".to_owned()),
+                Ok(cluster) if cluster.spec.paused => Some("spec.paused is set; remove it".to_owned()),
+                Ok(_) => applied.resize_error().map(ApplyError::message),
             },
             requests: super::requests::all(observed, desired, applied),
             upgrade: major_upgrade::describe(observed, desired, applied),
@@ -122,8 +123,18 @@ impl<'a> StatusInputs<'a> {
             _ => (reasons::REFUSED, refusal.to_string()),
         };
         let Some(desired) = desired else {
-            let progress = major_upgrade::progress(observed, inputs.upgrade.as_ref(), Progress::Settled);
-            return Self { progress, refusal: validation.cluster.as_ref().err().map(refuse), ..inputs };
+            let hold = validation.hold.as_ref();
+            let planned = if hold.is_some_and(|hold| hold.stops) {
+                let left: Vec<_> =
+                    observed.facts.all_members().map(|(pod, _)| observed.facts.describe(pod)).collect();
+                Progress::Scaling(format!("the cluster stops: waiting for the end of {}", left.join(", ")))
+            } else {
+                Progress::Settled
+            };
+            let progress = major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned);
+            let of_hold = hold.map(|hold| (reasons::AGENT_TOO_OLD, describe_hold(hold)));
+            let refusal = validation.cluster.as_ref().err().map(refuse).or(of_hold);
+            return Self { progress, refusal, ..inputs };
         };
         let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
         let refused_template = desired.cluster.pod_template_refusal.clone();
@@ -212,11 +223,6 @@ impl<'a> StatusInputs<'a> {
             && !facts.is_async
             && facts.wanted_electable().len() > 1
             && current.is_some_and(|electorate| electorate.members.is_empty())
-    }
-
-    /// Names the fields of the spec that have no effect until a user replaces the members.
-    pub(super) fn ignored_fields(&self) -> Option<String> {
-        super::agent_revision::find_ignored(&self.observed.cluster, self.choices.as_ref()?)
     }
 
     pub(crate) fn has_outgrown_member(&self) -> bool {

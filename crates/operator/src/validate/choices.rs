@@ -7,12 +7,16 @@
 
 use std::collections::BTreeMap;
 
-use api::{AgentRevision, Capability, OlderMembers, PostgresCluster, SuperuserLogin, names};
+use api::{
+    AgentRevision, PostgresCluster, SuperuserLogin, agent_revision::has_new_field, conditions::reasons, names,
+};
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use kube::ResourceExt as _;
 
 use super::{
-    image_update::{ImageUpdate, allowed_update},
+    agent_revision,
+    hold::Hold,
+    image_update::{ImageUpdate, Postponement, allowed_update},
     major_upgrade,
     refusal::SpecRefusal,
     release::is_same_official_release,
@@ -23,7 +27,6 @@ use crate::{
         ObservedCluster,
         choices::{Choices, Triggers},
         facts::template_hash,
-        major_upgrade::ALL_CHECKS,
         obstacle::is_agent_image_refused,
         pool_id::PoolId,
     },
@@ -38,13 +41,13 @@ pub struct EarlierChoices {
     pub update: ImageUpdate,
     /// Whether the cluster has data, but no object says where its superuser could log in from.
     pub is_login_forgotten: bool,
-    /// The StatefulSet's image. `None` while a roll-out is halted and the spec unchanged, because an operator
-    /// upgrade alone must not retry it.
-    pub image_before_edit: Option<String>,
     /// The image with which all members were last ready, or else the StatefulSet's.
     pub working_image: Option<String>,
     /// Whether a member stays down because the chosen agent image can no longer be pulled.
     pub is_agent_lost: bool,
+    /// Whether the leader hears a side-car that is older than the last release.
+    pub has_old_sidecar: bool,
+    pub hold: Option<Hold>,
     /// Unlike `choices`, these count also without data.
     pub triggers: Triggers,
 }
@@ -58,6 +61,7 @@ impl EarlierChoices {
             has_data.then(|| stored().unwrap_or_else(|| derive_from_objects(observed, defaults)));
         if let Some(choices) = &mut choices {
             major_upgrade::advance(choices, observed);
+            agent_revision::update(choices, observed, defaults);
         }
         if let Some(choices) = &mut choices
             && let Some(version) = cluster.spec.version.filter(|version| *version != choices.version)
@@ -76,43 +80,37 @@ impl EarlierChoices {
         {
             choices.image = None;
         }
-        if let Some(choices) = &mut choices
-            && let Some(proved) = objects.last_good_pod().as_ref().and_then(agent_image_of)
-        {
-            // An older operator did not note which revision it was replacing.
-            let former = choices.former_agent_revision.unwrap_or(AgentRevision::FIRST);
-            // The members of other pools may be replaced much later, for example a shadow that is held.
-            let mut in_pools =
-                observed.facts.pools.iter().flat_map(|it| objects.pods_of(&observed.facts.cluster, &it.id));
-            let is_behind = in_pools.any(|pod| {
-                objects
-                    .declared_spec(pod)
-                    .and_then(agent_image_of)
-                    .is_some_and(|image| image != choices.agent_image)
-            });
-            let of_pools = choices.former_agent_revision.filter(|_| is_behind);
-            choices.former_agent_revision = (proved != choices.agent_image).then_some(former).or(of_pools);
-        }
         let is_login_forgotten = has_data && stored().is_none() && earlier_login(observed).is_none();
-        let is_edited =
-            objects.member_settings().is_some_and(|it| Some(it.generation) != cluster.metadata.generation);
         let in_force = objects
             .stateful_set
             .as_ref()
             .and_then(|set| image_of(&set.spec.template.spec.as_ref()?.containers, names::CONTAINER));
-        let working_image = proved().or_else(|| in_force.clone());
-        let image_before_edit =
-            in_force.or_else(proved).filter(|_| is_edited || objects.template_memory().given_up.is_none());
+        let working_image = proved().or(in_force);
         // Other images would replace the pods, and so discard all that an import has copied.
         let of_import = observed.running_import().and_then(|_| stored());
         let of_import =
             of_import.filter(|it| cluster.spec.version.is_none_or(|version| version == it.version));
+        let is_agent_lost = choices.as_ref().is_some_and(|it| is_agent_lost(observed, &it.agent_image));
+        let choices = choices.or(of_import);
+        let of_restore = cluster.spec.bootstrap.restore.as_ref().and_then(|_| stored());
+        let hold = choices.as_ref().or(of_restore.as_ref()).and_then(|it| Hold::find(observed, it));
+        // Without a last good template, a new image could neither be checked nor be rolled back.
+        let update =
+            if choices.as_ref().is_some_and(|it| it.is_agent_unproved || !it.oldest_agent().is_supported()) {
+                let until = "until all members are ready with the operator's agent".to_owned();
+                ImageUpdate::Postponed(Postponement { reason: reasons::AGENT_TOO_OLD, until, begins: None })
+            } else {
+                allowed_update(observed)
+            };
+        let oldest_sidecar = cluster.status.as_ref().and_then(|it| it.proxies.as_ref()?.oldest_sidecar);
         Self {
-            is_agent_lost: choices.as_ref().is_some_and(|it| is_agent_lost(observed, &it.agent_image)),
-            choices: choices.or(of_import),
-            update: allowed_update(observed),
+            is_agent_lost,
+            has_old_sidecar: cluster.spec.proxy.is_some()
+                && oldest_sidecar.is_some_and(|it| !it.is_supported()),
+            choices,
+            hold,
+            update,
             is_login_forgotten,
-            image_before_edit,
             working_image,
             triggers: stored().map_or_else(|| derive_triggers(observed), |stored| stored.triggers),
         }
@@ -139,7 +137,7 @@ pub fn choose(
     earlier: &EarlierChoices,
     defaults: &Defaults,
 ) -> Result<(Choices, String), SpecRefusal> {
-    let EarlierChoices { update, image_before_edit, is_agent_lost, triggers, .. } = earlier;
+    let EarlierChoices { update, is_agent_lost, has_old_sidecar, hold, triggers, .. } = earlier;
     let earlier = &major_upgrade::with_target(&cluster.spec, earlier, defaults)?;
     let upgrade = earlier.as_ref().and_then(|earlier| earlier.upgrade.clone());
     let stored_image = earlier.as_ref().and_then(|earlier| earlier.image_despite(&cluster.spec));
@@ -167,35 +165,23 @@ pub fn choose(
         let image = kept.or(default.cloned()).ok_or_else(|| missing_image(version, defaults))?;
         (Some(image.clone()), image)
     };
-    // The user's new image needs an agent that checks its collations.
-    let is_image_edited = image_before_edit
-        .as_ref()
-        .is_some_and(|before| before != image_in_pod_template(cluster).as_ref().unwrap_or(&active_image));
-    let fits = |earlier: &Choices| {
-        let ignored = earlier.agent_revision.ignored_fields(&cluster.spec);
-        ignored.iter().all(|(_, policy)| *policy != OlderMembers::Replaced)
-            && (!is_image_edited || earlier.agent_revision.supports(Capability::Collations))
-    };
-    let is_kept = |earlier: &Choices| *update != ImageUpdate::All && earlier.image == image && fits(earlier);
-    // A new agent would replace the proxies, which carry the sessions through a major upgrade.
-    let is_upgrading = |earlier: &Choices| {
-        let needed = if earlier.pending_upgrade().is_some() { ALL_CHECKS } else { Capability::MajorUpgrade };
-        upgrade.is_some() && earlier.agent_revision.supports(needed)
+    let is_kept = |earlier: &Choices| {
+        let knows_spec = earlier.agent_revision.all_members_current() || !has_new_field(&cluster.spec);
+        // A new agent would replace the proxies, which carry the sessions through a major upgrade.
+        let must_wait = upgrade.is_some() || *has_old_sidecar;
+        must_wait || (*update != ImageUpdate::All && earlier.image == image && knows_spec)
     };
     let is_current = |earlier: &Choices| {
         earlier.agent_image == defaults.agent_image && earlier.agent_revision == AgentRevision::CURRENT
     };
-    let (agent_image, agent_revision, former_agent_revision) = match earlier {
-        Some(earlier)
-            if is_current(earlier) || (!is_agent_lost && (is_kept(earlier) || is_upgrading(earlier))) =>
-        {
+    let is_too_old = hold.is_none() && earlier.as_ref().is_some_and(|it| !it.oldest_agent().is_supported());
+    // A cluster that is too old and not held is stopped, so its former agent never runs again.
+    let (agent_image, agent_revision, former_agent_revision) = match earlier.as_ref().filter(|_| !is_too_old)
+    {
+        Some(earlier) if hold.is_some() || is_current(earlier) || (!is_agent_lost && is_kept(earlier)) => {
             (earlier.agent_image.clone(), earlier.agent_revision, earlier.former_agent_revision)
         }
-        _ => (
-            defaults.agent_image.clone(),
-            AgentRevision::CURRENT,
-            earlier.as_ref().map(Choices::oldest_agent),
-        ),
+        former => (defaults.agent_image.clone(), AgentRevision::CURRENT, former.map(Choices::oldest_agent)),
     };
     let superuser_login = earlier.as_ref().map_or(SuperuserLogin::Local, |earlier| earlier.superuser_login);
     let assigned_user = earlier.as_ref().map_or(defaults.platform.openshift, |earlier| earlier.assigned_user);
@@ -206,6 +192,8 @@ pub fn choose(
         superuser_login,
         agent_revision,
         former_agent_revision,
+        own_agent_revision: agent_revision::of_own_image(cluster, defaults),
+        is_agent_unproved: is_too_old || earlier.as_ref().is_some_and(|it| it.is_agent_unproved),
         assigned_user,
         // `super::growth` decides these.
         grown_sizes: BTreeMap::new(),
@@ -224,10 +212,13 @@ fn is_image_borrowed(cluster: &PostgresCluster) -> bool {
 }
 
 pub(crate) fn image_in_pod_template(cluster: &PostgresCluster) -> Option<String> {
-    let template = serde_json::to_value(&cluster.spec.pod_template).ok()?;
-    let containers = template.pointer("/spec/containers")?.as_array()?;
-    let container =
-        containers.iter().find(|it| it.get("name").is_some_and(|name| name == names::CONTAINER))?;
+    image_in_template(cluster, "containers", names::CONTAINER)
+}
+
+/// `list` is the field of the pod's spec that has the container.
+pub(super) fn image_in_template(cluster: &PostgresCluster, list: &str, name: &str) -> Option<String> {
+    let containers = cluster.spec.pod_template.as_ref()?.get("spec")?.get(list)?.as_array()?;
+    let container = containers.iter().find(|it| it.get("name").is_some_and(|there| there == name))?;
     container.get("image")?.as_str().map(str::to_owned)
 }
 
@@ -241,9 +232,8 @@ pub(super) fn missing_image(major: i32, defaults: &Defaults) -> SpecRefusal {
 /// operator's own images.
 fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choices {
     let ObservedCluster { cluster, objects, .. } = observed;
-    let settings = objects.member_settings();
-    let in_settings = settings.as_ref().map(|settings| settings.version);
-    let oldest_agent = settings.as_ref().map_or(AgentRevision::FIRST, |settings| settings.oldest_agent);
+    let in_settings = objects.member_settings().map(|settings| settings.version);
+    let oldest_agent = agent_revision::derive_oldest(objects);
     let in_status = || Some(cluster.status.as_ref()?.pinned.as_ref()?.version);
     let note = observed.volume_note();
     let noted = note.as_ref().and_then(|note| note.version);
@@ -251,7 +241,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
 
     let in_force = objects.stateful_set.as_ref().and_then(|set| set.spec.template.spec.clone());
     let pod = in_force.or_else(|| objects.last_good_pod()).unwrap_or_default();
-    let agent_image = agent_image_of(&pod);
+    let agent_image = agent_image_of(&pod).filter(|_| agent_revision::own_image(cluster).is_none());
     let hash =
         objects.stateful_set.as_ref().and_then(|set| template_hash(set.spec.template.metadata.as_ref()));
     let is_rolling = objects
@@ -269,6 +259,8 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
             oldest_agent
         },
         former_agent_revision: is_rolling.then_some(oldest_agent),
+        own_agent_revision: None,
+        is_agent_unproved: false,
         agent_image: agent_image.unwrap_or_else(|| defaults.agent_image.clone()),
         assigned_user: note.map_or(is_user_assigned, |note| note.assigned_user),
         superuser_login: earlier_login(observed).unwrap_or(SuperuserLogin::Local),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{Capability, PostgresClusterSpec, Size, SuperuserLogin, conditions::reasons};
+use api::{PostgresClusterSpec, Size, SuperuserLogin, conditions::reasons};
 use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
 
 use super::{growth::Growth, pool::ValidatedPool};
@@ -72,11 +72,6 @@ impl ValidatedCluster {
         self.spec.services.read_name(&self.name)
     }
 
-    /// Whether every member has the capability, and keeps it even if a roll-out is taken back.
-    pub fn members_support(&self, capability: Capability) -> bool {
-        self.choices.oldest_agent().supports(capability)
-    }
-
     pub fn superuser_login(&self) -> SuperuserLogin {
         self.spec.postgres.superuser_login.unwrap_or(self.choices.superuser_login)
     }
@@ -84,16 +79,9 @@ impl ValidatedCluster {
     /// Returns the reason and message of a status condition if the superuser can log in over the network
     /// although the spec does not ask for that.
     pub fn superuser_over_network(&self) -> Option<(&'static str, String)> {
-        match self.spec.postgres.superuser_login {
-            None if self.choices.superuser_login == SuperuserLogin::Network => Some((
-                reasons::KEPT_FROM_BEFORE,
-                "the superuser postgres logs in over the network, because this cluster is older than spec.postgres.superuserLogin; write local there to end that, or network to keep it".to_owned(),
-            )),
-            Some(SuperuserLogin::Local) if !self.members_support(Capability::LocalSuperuser) => Some((
-                reasons::AGENT_TOO_OLD,
-                "the agent of some members is older than spec.postgres.superuserLogin and still lets the superuser postgres in over the network; the condition AgentOutdated says what to do".to_owned(),
-            )),
-            _ => None,
-        }
+        let is_kept = self.spec.postgres.superuser_login.is_none()
+            && self.choices.superuser_login == SuperuserLogin::Network;
+        let message = "the superuser postgres logs in over the network, because this cluster is older than spec.postgres.superuserLogin; write local there to end that, or network to keep it";
+        is_kept.then(|| (reasons::KEPT_FROM_BEFORE, message.to_owned()))
     }
 }

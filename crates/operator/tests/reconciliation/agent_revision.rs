@@ -1,14 +1,16 @@
-//! Tests that a field which the members' agent does not know never looks applied.
+//! Tests which agent the members get, and when a cluster is held because its agent is too old.
 
 use api::{
-    AgentRevision, PostgresCluster, PostgresClusterStatus, conditions::types, names::labels::RESTARTED_AT,
+    AgentRevision, PostgresCluster, PostgresClusterStatus,
+    conditions::types,
+    names::labels::{AGENT_REVISION, RESTARTED_AT},
 };
 use jiff::Timestamp;
 use operator::{
-    build::{config_map, stateful_set},
+    build::{build, config_map, network_policy::OperatorPods, stateful_set},
     dereference::objects::ObservedObjects,
     status::{StatusInputs, compute_status},
-    validate::{cluster::ValidatedCluster, validate},
+    validate::{cluster::ValidatedCluster, hold::forget_old_templates, validate},
 };
 use serde_json::json;
 
@@ -20,7 +22,7 @@ use crate::common::{
 mod proxies;
 
 const OLD_IMAGE: &str = "registry.test/matriarch:0";
-const HBA_SECRET: &str = "  postgres: {hbaSecret: {name: ldap}}";
+const OWN: &str = "  podTemplate: {spec: {initContainers: [{name: install-agent, image: mine}]}}";
 
 fn running(revision: u32) -> ObservedObjects {
     let mut made = accepted("");
@@ -65,72 +67,28 @@ fn describe(status: &PostgresClusterStatus, type_: &str) -> String {
 }
 
 #[test]
-fn a_field_that_restarts_nothing_is_reported_until_all_members_are_replaced() {
-    let (kept, status) = reconcile(&with_spec(HBA_SECRET), &running(0));
-    assert_eq!(kept.choices.agent_image, OLD_IMAGE);
-    for type_ in [types::SPEC_VALID, types::PROGRESSING, types::AGENT_OUTDATED] {
-        let said = describe(&status, type_);
-        let words = ["AgentTooOld", "postgres.hbaSecret", RESTARTED_AT];
-        assert!(words.iter().all(|word| said.contains(word)), "{type_}: {said}");
-    }
-    assert!(describe(&status, types::SPEC_VALID).starts_with("False"));
-
-    let cluster = restarted(HBA_SECRET);
-    let (begun, _) = reconcile(&cluster, &running(0));
-    let (begun, status) = reconcile(&cluster, &rolling(&begun, &running(0)));
-    let said = describe(&status, types::AGENT_OUTDATED);
-    assert!(said.contains("ignore postgres.hbaSecret") && !said.contains(RESTARTED_AT), "{said}");
-
-    let (_, status) = reconcile(&cluster, &rolled_out(&begun));
-    assert_eq!(describe(&status, types::AGENT_OUTDATED), "");
-    assert!(describe(&status, types::SPEC_VALID).starts_with("True"));
-}
-
-#[test]
 fn members_learn_of_a_new_revision_only_when_no_older_agent_can_come_back() {
     let oldest = |cluster: &ValidatedCluster| plain_settings(cluster).oldest_agent;
-    let (kept, status) = reconcile(&with_spec(HBA_SECRET), &running(1));
-    assert_eq!((oldest(&kept), kept.choices.agent_image.as_str()), (AgentRevision(1), OLD_IMAGE));
-    assert_eq!(status.pinned.as_ref().unwrap().oldest_agent, AgentRevision(1));
+    let (kept, status) = reconcile(&with_spec(""), &running(5));
+    assert_eq!((oldest(&kept), kept.choices.agent_image.as_str()), (AgentRevision(5), OLD_IMAGE));
+    assert_eq!(status.pinned.as_ref().unwrap().oldest_agent, AgentRevision(5));
     assert!(describe(&status, types::AGENT_OUTDATED).starts_with("True OlderRevision"));
     assert!(describe(&status, types::SPEC_VALID).starts_with("True"));
 
     let cluster = restarted("");
-    let (begun, _) = reconcile(&cluster, &running(1));
-    let under_way = rolling(&begun, &running(1));
-    assert_eq!(oldest(&begun), AgentRevision(1));
-    assert_eq!(oldest(&reconcile(&cluster, &under_way).0), AgentRevision(1));
+    let (begun, _) = reconcile(&cluster, &running(5));
+    let under_way = rolling(&begun, &running(5));
+    assert_eq!(oldest(&begun), AgentRevision(5));
+    assert_eq!(oldest(&reconcile(&cluster, &under_way).0), AgentRevision(5));
     assert_eq!(oldest(&reconcile(&cluster, &rolled_out(&begun)).0), AgentRevision::CURRENT);
     assert_eq!(oldest(&accepted("")), AgentRevision::CURRENT, "a new cluster");
 
     let forgotten = ObservedObjects { templates: None, pods: vec![member_pod(0, true)], ..under_way };
-    assert_eq!(oldest(&reconcile(&cluster, &forgotten).0), AgentRevision::FIRST, "a pod of another template");
-}
-
-#[test]
-fn the_settings_tell_the_revision_if_the_stored_choices_are_lost() {
-    let cluster = with_spec("  logicalReplication: {enabled: true}");
-    let (before, _) = reconcile(&cluster, &running(4));
-    let settings = Some(config_map::settings(&before, &plain_settings(&before)).unwrap());
-    let (after, _) = reconcile(&cluster, &ObservedObjects { templates: None, settings, ..running(4) });
-    assert_eq!(after.choices.agent_image, OLD_IMAGE);
-    assert_eq!(plain_settings(&after).oldest_agent, AgentRevision(4));
-}
-
-#[test]
-fn logical_replication_replaces_older_members_and_applies_afterwards() {
-    let (kept, status) = reconcile(&with_spec("  logicalReplication: {enabled: false}"), &running(2));
-    assert_eq!(kept.choices.agent_image, OLD_IMAGE);
-    assert!(status.conditions.iter().all(|it| it.type_ != types::LOGICAL_SLOTS_PROTECTED));
-    let cluster = with_spec("  logicalReplication: {enabled: true}");
-    let (begun, _) = reconcile(&cluster, &running(2));
-    assert!(begun.choices.agent_image != OLD_IMAGE && !plain_settings(&begun).logical_replication);
-    assert!(plain_settings(&reconcile(&cluster, &rolled_out(&begun)).0).logical_replication);
+    assert_eq!(oldest(&reconcile(&cluster, &forgotten).0), AgentRevision(5), "a pod of another template");
 }
 
 #[test]
 fn an_unknown_revision_never_counts_as_an_old_one() {
-    const OWN: &str = "  podTemplate: {spec: {initContainers: [{name: install-agent, image: mine}]}}";
     let oldest = |spec: &str, objects: &ObservedObjects| {
         reconcile(&with_spec(spec), objects).0.choices.oldest_agent().0
     };
@@ -155,4 +113,63 @@ fn an_unknown_revision_never_counts_as_an_old_one() {
     assert_eq!(oldest("", &adopted), 6, "only volumes");
     adopted.pods.push(member_pod(0, true));
     assert_eq!(oldest("", &adopted), 5, "and a pod");
+}
+
+#[test]
+fn a_user_states_the_revision_of_an_image_and_can_remove_the_image_again() {
+    let mut cluster = with_spec(OWN);
+    let objects = rolled_out(&accepted(OWN));
+    assert!(describe(&reconcile(&cluster, &objects).1, types::AGENT_OUTDATED).contains(AGENT_REVISION));
+    cluster.metadata.annotations = Some([(AGENT_REVISION.to_owned(), "6".to_owned())].into());
+    let (mut stated, status) = reconcile(&cluster, &objects);
+    assert_eq!(describe(&status, types::AGENT_OUTDATED), "");
+
+    (stated.choices.agent_image, stated.choices.agent_revision) = (OLD_IMAGE.to_owned(), AgentRevision(3));
+    let removed = reconcile(&with_spec(""), &rolled_out(&stated)).0.choices;
+    assert_eq!((removed.oldest_agent().0, removed.agent_image), (6, defaults().agent_image));
+}
+
+#[test]
+fn a_new_field_replaces_the_previous_agent() {
+    for (is_set, revision) in [(false, 5), (true, 6)] {
+        let import = format!("{{host: old, user: shop, acceptMissingWrites: {is_set}}}");
+        let cluster = with_spec(&format!("  bootstrap: {{import: {import}}}"));
+        assert_eq!(reconcile(&cluster, &running(5)).0.choices.agent_revision.0, revision);
+    }
+}
+
+#[test]
+fn an_older_agent_is_held_and_stops_only_if_it_can_start_again() {
+    let stops = |cluster: PostgresCluster, revision| {
+        let observed = observed_at(Timestamp::UNIX_EPOCH, &cluster, &running(revision));
+        let validation = validate(&observed, &defaults());
+        assert_eq!(build(&observed, &validation, &OperatorPods::default()).is_none(), revision < 5);
+        validation.hold.map(|hold| hold.stops)
+    };
+    assert_eq!(stops(with_spec(""), 5), None);
+    assert_eq!(stops(restarted(""), 4), Some(false));
+    assert_eq!(stops(with_spec("  instances: 0"), 4), Some(true));
+    for obstacle in ["paused: true", "version: 16"] {
+        assert_eq!(stops(with_spec(&format!("  instances: 0\n  {obstacle}")), 4), Some(false));
+    }
+}
+
+#[test]
+fn a_stopped_cluster_gets_the_current_agent_and_only_later_a_new_image() {
+    let mut newer = defaults();
+    newer.images.insert(17, "registry.test/postgres:17.12".to_owned());
+    let mut objects = running(4);
+    objects.stateful_set.as_mut().unwrap().spec.replicas = Some(0);
+    for _ in 0..2 {
+        let mut observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(""), &objects);
+        forget_old_templates(&mut observed, &newer);
+        let desired = build(&observed, &validate(&observed, &newer), &OperatorPods::default()).unwrap();
+        assert_eq!(desired.members.settings.oldest_agent, AgentRevision::CURRENT);
+        assert_eq!(desired.cluster.image, "registry.test/postgres:17");
+        let (set, templates) = (desired.members.stateful_set, desired.members.templates);
+        assert!(!json!([set, templates]).to_string().contains(OLD_IMAGE));
+        (objects.stateful_set, objects.templates) = (Some(set), Some(templates));
+        let proved = observed_at(Timestamp::UNIX_EPOCH, &with_spec(""), &rolled_out(&desired.cluster));
+        assert_eq!(validate(&proved, &newer).cluster.unwrap().image, newer.images[&17]);
+    }
 }

@@ -2,12 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{MINIMAL, accepted, cluster, default_template, defaults, plain_settings, with_spec};
+use crate::common::{accepted, default_template, plain_settings};
 use operator::{
     build::{backup, rbac},
-    config::Defaults,
-    dereference::{choices::Choices, facts::template_hash},
-    validate::choices::{EarlierChoices, choose},
+    dereference::facts::template_hash,
 };
 
 const BACKUP: &str =
@@ -56,25 +54,6 @@ fn members_read_the_secrets_of_their_repositories_and_no_others() {
 fn members_get_the_name_of_the_generated_key() {
     let repository = plain_settings(&accepted(BACKUP)).backup.unwrap().repositories.remove(0);
     assert_eq!(repository.encryption_secret.as_deref(), Some("pg-backup-key"));
-}
-
-#[test]
-fn the_first_backup_brings_a_newer_agent_and_later_upgrades_do_not() {
-    let old = choose(&cluster(MINIMAL), &EarlierChoices::default(), &defaults()).unwrap().0;
-    let old = Choices { agent_revision: api::AgentRevision::FIRST, ..old };
-    let newer = Defaults { agent_image: "registry.test/matriarch:2".to_owned(), ..defaults() };
-    let make = |spec: &str, choices: &Choices, defaults: &Defaults| {
-        let before = EarlierChoices { choices: Some(choices.clone()), ..EarlierChoices::default() };
-        choose(&with_spec(spec), &before, defaults).unwrap().0
-    };
-    assert_eq!(make("", &old, &newer).agent_image, old.agent_image);
-    for needs_newer in ["  tls: {secret: {name: mine}}", "  services: {ipFamilyPolicy: PreferDualStack}"] {
-        assert_eq!(make(needs_newer, &old, &newer).agent_image, newer.agent_image);
-    }
-    let begun = make(BACKUP, &old, &newer);
-    assert_eq!(begun.agent_image, newer.agent_image);
-    let newest = Defaults { agent_image: "registry.test/matriarch:3".to_owned(), ..defaults() };
-    assert_eq!(make(BACKUP, &begun, &newest).agent_image, newer.agent_image);
 }
 
 #[test]

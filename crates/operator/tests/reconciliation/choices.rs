@@ -101,9 +101,8 @@ fn choices_that_are_lost_are_found_in_the_operators_other_objects() {
     let without_map = ObservedObjects { templates: None, ..there.clone() };
     assert_eq!(choices(&cluster, &without_map, &newer_image()), first, "a user deleted the ConfigMap");
 
-    // Only the settings hold `agent_revision` (the agent's feature level) too. Without them it is the oldest.
     let without_settings = ObservedObjects { settings: None, ..without_map };
-    assert_eq!(choices(&cluster, &without_settings, &newer_image()).agent_revision, AgentRevision::FIRST);
+    assert_eq!(choices(&cluster, &without_settings, &newer_image()).agent_revision, AgentRevision::CURRENT);
 
     // The StatefulSet can be missing too. The operator deletes and recreates it when a claim template
     // changes, and may crash between the two steps.
@@ -231,23 +230,4 @@ fn the_stored_name_of_the_official_image_stays_until_the_minor_version_changes()
     for image in ["docker.io/library/postgres:17.13-trixie", "postgres:17.12@sha256:01", NEW] {
         assert_eq!(found("", image).0.image, image);
     }
-}
-
-#[test]
-fn the_users_new_image_brings_an_agent_that_checks_collations() {
-    let mut first = accepted("");
-    first.choices.agent_revision = AgentRevision(2);
-    let (settled, mut halted) = (left_by(&first), left_by(&first));
-    halted.templates.as_mut().unwrap().data.as_mut().unwrap().insert("bad-hash".to_owned(), "h".to_owned());
-    let revision = |spec, generation, objects| {
-        let mut cluster = with_spec(spec);
-        cluster.metadata.generation = Some(generation);
-        choices(&cluster, objects, &newer_operator()).agent_revision
-    };
-    for spec in ["  image: mine", "  podTemplate: {spec: {containers: [{name: postgres, image: mine}]}}"] {
-        assert_eq!(revision(spec, 1, &settled), AgentRevision::CURRENT);
-        assert_eq!(revision(spec, 2, &halted), AgentRevision::CURRENT);
-        assert_eq!(revision(spec, 1, &halted), AgentRevision(2), "an upgrade alone retries no roll-out");
-    }
-    assert_eq!(revision("  instances: 4", 2, &settled), AgentRevision(2));
 }

@@ -68,15 +68,6 @@ fn an_older_cluster_keeps_its_login_and_says_what_to_write() {
     let asked = found(&with_spec("  postgres: {superuserLogin: network}"), &there);
     assert_eq!((login_in_settings(&asked), asked.superuser_over_network()), (SuperuserLogin::Network, None));
 
-    let mut ended = with_spec("  postgres: {superuserLogin: local}");
-    let (reason, message) = found(&ended, &there).superuser_over_network().unwrap();
-    assert!(reason == "AgentTooOld" && message.contains("AgentOutdated"), "{reason}: {message}");
-    ended.metadata.annotations = Some([(names::labels::RESTARTED_AT.to_owned(), "now".to_owned())].into());
-    let begun = found(&ended, &there);
-    assert!(begun.superuser_over_network().is_some(), "no member has the new agent yet");
-    let renewed = found(&ended, &rolled_out(&begun));
-    assert_eq!(
-        (login_in_settings(&renewed), renewed.superuser_over_network()),
-        (SuperuserLogin::Local, None)
-    );
+    let ended = found(&with_spec("  postgres: {superuserLogin: local}"), &there);
+    assert_eq!((login_in_settings(&ended), ended.superuser_over_network()), (SuperuserLogin::Local, None));
 }

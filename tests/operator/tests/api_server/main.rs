@@ -31,6 +31,7 @@ mod durability;
 mod duties;
 mod election;
 mod gitops;
+mod hold;
 mod import;
 mod lost_secrets;
 mod major_upgrade;

@@ -243,20 +243,11 @@ async fn a_takeover_puts_no_refused_edit_into_effect() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_promotion_warns_of_older_agents_and_of_a_pause() {
-    let (world, operator) = active_site("site-older").await;
+async fn a_pause_withdraws_a_promotion() {
+    let (world, _operator) = active_site("site-pause").await;
     let request = resign(&world).await;
-    operator.kill();
-    let name = names::last_good_template("pg");
-    let map = world.get(&CONFIG_MAP, &name).await.unwrap();
-    let mut choices: Value = serde_json::from_str(map["data"]["choices.json"].as_str().unwrap()).unwrap();
-    choices["agentRevision"] = json!(4);
-    choices["agentImage"] = json!("registry.test/matriarch:older");
-    world.merge(&CONFIG_MAP, &name, &json!({"data": {"choices.json": choices.to_string()}})).await;
     world.merge(&CLUSTER, "pg", &request.patch()).await;
-    let _operator = TestOperator::start(&world).await;
-    world.wait_for_condition("pg", "SiteWarning", "True", &["AgentTooOld"]).await;
-    wait_for_request(&world, &["Running", "can lose archived commits"]).await;
+    wait_for_request(&world, &["Running"]).await;
 
     world.edit("pg", json!({"paused": true})).await;
     wait_for_request(&world, &["Paused", "withdraws"]).await;

@@ -21,7 +21,7 @@ use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, OperatorWorld};
 
-async fn create_class(world: &OperatorWorld, expands: bool) -> String {
+pub(crate) async fn create_class(world: &OperatorWorld, expands: bool) -> String {
     let name = format!("{}-{}", world.namespace, if expands { "grows" } else { "stays" });
     let class = json!({"apiVersion": "storage.k8s.io/v1", "kind": "StorageClass", "metadata": {"name": name},
         "provisioner": "test.invalid/none", "allowVolumeExpansion": expands});

@@ -187,43 +187,13 @@ fn consent_needs_a_window_no_obstacle_and_a_digest_without_an_attempt() {
 }
 
 #[test]
-fn older_agents_get_no_next() {
-    let mut it = Model::with_pools(&json!([]));
-    it.set_agent_revision(2);
-    it.edit(&request());
-    assert_eq!((it.settle().settings.upgrade, it.deleted.len()), (None, 0));
-    it.assert_condition("AgentOutdated", "True", "postgrescluster pg -n shop");
-    it.assert_condition("SpecValid", "False", "AgentTooOld");
-    it.annotate("restarted-at", "now");
-    it.settle();
-    assert_eq!(it.images("pg-0"), [OLD, NEW]);
-}
-
-#[test]
-fn an_agent_without_all_checks_is_replaced_on_request_before_it_checks_or_converts() {
-    for new_model in [Model::with_pools, Model::prepared] {
-        let mut it = new_model(&json!([]));
-        it.set_agent_revision(3);
-        it.edit(&request());
-        let settings = it.report(json!({"request": "r"}));
-        assert!(settings.is_none_or(|it| !it.check && !it.may_begin && it.consent.is_none()));
-        assert!(it.deleted.is_empty(), "{:?}", it.deleted);
-        it.assert_condition("UpgradeBlocked", "True", "agent is too old");
-        it.annotate("restarted-at", "now");
-        assert!(it.report(json!({"request": "r"})).unwrap().consent.is_some());
-        assert_eq!(it.stored_choices().oldest_agent(), api::AgentRevision::CURRENT);
-    }
-}
-
-#[test]
-fn an_agent_without_all_checks_finishes_what_it_has_committed() {
+fn an_old_agent_is_not_stopped_amid_an_upgrade() {
     let mut it = Model::prepared(&json!([]));
-    it.set_agent_revision(3);
+    it.set_agent_revision(4);
     it.commit();
-    it.settle();
-    assert!(it.deleted.is_empty(), "{:?}", it.deleted);
-    it.report(json!({"finished": 18}));
-    assert_eq!((it.upgrade().step, it.images("pg-0")), (Step::Done, vec![NEW]));
+    it.edit(&json!({"instances": 0}));
+    let hold = validate(&it.observe(), &defaults()).hold.unwrap();
+    assert_eq!((hold.unfinished, hold.stops), (Some("major upgrade"), false));
 }
 
 #[test]
