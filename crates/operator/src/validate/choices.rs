@@ -166,7 +166,7 @@ pub fn choose(
         (Some(image.clone()), image)
     };
     let is_kept = |earlier: &Choices| {
-        let knows_spec = earlier.agent_revision.all_members_current() || !has_new_field(&cluster.spec);
+        let knows_spec = earlier.agent_revision >= AgentRevision::CURRENT || !has_new_field(&cluster.spec);
         // A new agent would replace the proxies, which carry the sessions through a major upgrade.
         let must_wait = upgrade.is_some() || *has_old_sidecar;
         must_wait || (*update != ImageUpdate::All && earlier.image == image && knows_spec)
