@@ -141,14 +141,12 @@ impl Round<'_> {
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
             return Ok(Some(Action::await_change()));
         }
-        let oldest_agent = cluster.status.as_ref().and_then(|it| Some(it.pinned.as_ref()?.oldest_agent));
-        // Such an agent would ignore parts of the list, and report success.
-        if oldest_agent.is_some_and(|oldest| !oldest.is_supported()) {
+        let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
+        if pinned.is_some_and(|pinned| !pinned.oldest_agent.is_supported()) {
             let why = format!(
-                "the agents of the cluster {name} are too old for this operator, so nothing is changed in it; its \
-                 condition AgentOutdated says what to do"
+                "the cluster {name} is held, so nothing is changed in it; see its condition AgentOutdated"
             );
-            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
+            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::AGENT_TOO_OLD, why)).await;
             return Ok(Some(Action::requeue(IDLE_INTERVAL)));
         }
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));

@@ -243,8 +243,8 @@ async fn a_takeover_puts_no_refused_edit_into_effect() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_promotion_warns_of_a_pause() {
-    let (world, _operator) = active_site("site-paused").await;
+async fn a_pause_withdraws_a_promotion() {
+    let (world, _operator) = active_site("site-pause").await;
     let request = resign(&world).await;
     world.merge(&CLUSTER, "pg", &request.patch()).await;
     wait_for_request(&world, &["Running"]).await;

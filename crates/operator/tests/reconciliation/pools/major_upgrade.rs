@@ -182,6 +182,16 @@ fn consent_needs_a_window_no_obstacle_and_a_digest_without_an_attempt() {
 }
 
 #[test]
+fn an_old_agent_is_not_stopped_amid_an_upgrade() {
+    let mut it = Model::prepared(&json!([]));
+    it.set_agent_revision(4);
+    it.commit();
+    it.edit(&json!({"instances": 0}));
+    let hold = validate(&it.observe(), &defaults()).hold.unwrap();
+    assert_eq!((hold.unfinished, hold.stops), (Some("major upgrade"), false));
+}
+
+#[test]
 fn a_cancellation_removes_next_unless_the_commit_comes_first() {
     for is_committed in [false, true] {
         let mut it = Model::prepared(&json!([]));
