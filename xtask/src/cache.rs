@@ -1,7 +1,6 @@
 //! Caches build results outside the checkout. Each result is named after the hash of its inputs. So a second
 //! run builds nothing, and a run with changed inputs never gets a stale result.
 
-use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -127,16 +126,8 @@ impl Key {
 
     fn text(&self) -> String {
         let digest = self.0.clone().finalize();
-        hexadecimal(digest.get(..8).unwrap_or_default())
+        hex::encode(digest.get(..8).unwrap_or_default())
     }
-}
-
-pub(crate) fn hexadecimal(bytes: &[u8]) -> String {
-    let mut text = String::with_capacity(2 * bytes.len());
-    for byte in bytes {
-        let _ = write!(text, "{byte:02x}");
-    }
-    text
 }
 
 #[cfg(test)]

@@ -5,11 +5,12 @@ pub(crate) mod logins;
 mod specs;
 
 use std::collections::BTreeSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
+use parking_lot::Mutex;
 
 /// The shortest interval between the starts of two attempts. It applies after a change of the resources,
 /// after a restart of PostgreSQL, and after an attempt that skipped a role or database.
@@ -44,12 +45,12 @@ struct LastAttempt {
 
 impl ManagedDatabases {
     pub(crate) fn report(&self) -> Arc<Vec<Applied>> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).report)
+        Arc::clone(&self.0.lock().report)
     }
 
     /// Whether it is time to apply this version of the wanted objects. The last attempt started at `begun`.
     pub(crate) fn is_due(&self, run: u64, version: &str, begun: Option<Instant>, now: Instant) -> bool {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.0.lock();
         let pause = match &last.complete_for {
             Some((complete_for, what))
                 if *complete_for == run && what == version && last.missing_roles.is_empty() =>
@@ -84,7 +85,7 @@ impl ManagedDatabases {
         all.extend(wanted.refused_roles.iter().map(WantedObject::RefusedRole));
         all.extend(wanted.refused_databases.iter().map(WantedObject::RefusedDatabase));
         all.extend(roles(false).chain(databases(false)));
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.0.lock();
         all.sort_by_key(|object| last.refused.iter().position(|uid| *uid == object.mark().uid));
         all
     }
@@ -92,7 +93,7 @@ impl ManagedDatabases {
     /// Stores an attempt's outcome. The objects in `left` were skipped, and keep their
     /// previous entries in `report`.
     pub(crate) fn set_outcome(&self, complete_for: (u64, String), tried: Vec<Applied>, left: &[&Mark]) {
-        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.0.lock();
         let is_left = |uid: &String| left.iter().any(|mark| mark.uid == *uid);
         let mut refused: Vec<_> = last.refused.iter().filter(|uid| is_left(uid)).cloned().collect();
         refused.extend(tried.iter().filter(|one| one.error.is_some()).map(|one| one.uid.clone()));
@@ -111,35 +112,35 @@ impl ManagedDatabases {
     }
 
     fn missing_roles(&self) -> BTreeSet<String> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).missing_roles.clone()
+        self.0.lock().missing_roles.clone()
     }
 
     fn set_missing_roles(&self, uids: BTreeSet<String>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).missing_roles = uids;
+        self.0.lock().missing_roles = uids;
     }
 
     /// Makes the next attempt due soon.
     fn mark_incomplete(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).complete_for = None;
+        self.0.lock().complete_for = None;
     }
 
     pub(crate) fn roles_without_resource(&self) -> Arc<Vec<String>> {
-        Arc::clone(&self.0.lock().unwrap_or_else(PoisonError::into_inner).roles_without_resource)
+        Arc::clone(&self.0.lock().roles_without_resource)
     }
 
     pub(crate) fn set_roles_without_resource(&self, mut roles: Vec<String>) {
         roles.truncate(Applied::MOST);
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).roles_without_resource = Arc::new(roles);
+        self.0.lock().roles_without_resource = Arc::new(roles);
     }
 
     /// Call this after [`Self::set_outcome`], so that the next attempt does not begin with the same objects.
     pub(crate) fn keep_unfinished(&self, of: (u64, String), tried: Vec<Applied>) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).unfinished = Some((of, tried));
+        self.0.lock().unfinished = Some((of, tried));
     }
 
     /// The results with which an attempt for this run and version begins.
     pub(crate) fn earlier_results(&self, wanted: &(u64, String)) -> Vec<Applied> {
-        let last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.0.lock();
         last.unfinished.iter().filter(|(of, _)| of == wanted).flat_map(|(_, tried)| tried.clone()).collect()
     }
 }

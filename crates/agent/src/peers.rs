@@ -22,9 +22,10 @@ use std::collections::BTreeMap;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use ha::{Announcement, Boot, MemberName, Peer};
+use parking_lot::Mutex;
 use postgres::upgrade::ArchiveDigest;
 use tokio::sync::{Notify, watch};
 use tokio::task::AbortHandle;
@@ -115,7 +116,7 @@ impl Channel {
     /// members that are gone or have a new address.
     pub fn set_peers(&self, mut peers: BTreeMap<MemberName, IpAddr>) {
         peers.remove(&self.shared.options.member);
-        let mut outgoing_tasks = self.shared.outgoing_tasks.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outgoing_tasks = self.shared.outgoing_tasks.lock();
         outgoing_tasks.retain(|name, (address, task)| {
             let kept = peers.get(name) == Some(address);
             if !kept {
@@ -130,7 +131,7 @@ impl Channel {
                 outgoing_tasks.insert(name.clone(), (*address, task.abort_handle()));
             }
         }
-        self.shared.table().forget_former_peers(&peers, crate::clock::now());
+        self.shared.table.lock().forget_former_peers(&peers, crate::clock::now());
     }
 
     /// Sets the announcement. It is sent every [`ha::announcement::HEARTBEAT`], and immediately if anything
@@ -183,18 +184,18 @@ impl Channel {
     /// Sets this member's notes: information for users, which elections ignore. They are sent with the next
     /// announcement.
     pub fn note(&self, notes: MemberNotes) {
-        *self.shared.notes.lock().unwrap_or_else(PoisonError::into_inner) = notes;
+        *self.shared.notes.lock() = notes;
     }
 
     /// The last notes of each member in [`Self::heard`].
     pub fn notes(&self) -> BTreeMap<MemberName, MemberNotes> {
-        self.shared.table().notes()
+        self.shared.table.lock().notes()
     }
 
     /// The last announcement of each member that this agent has heard. A member that is no longer a peer is
     /// forgotten once it has been silent for 10 s.
     pub fn heard(&self) -> BTreeMap<MemberName, Peer> {
-        self.shared.table().heard()
+        self.shared.table.lock().heard()
     }
 
     /// Resolves when a peer's announcement changes, a new peer is heard, or a peer refuses connections. A
@@ -202,11 +203,5 @@ impl Channel {
     /// at a time.
     pub async fn changed(&self) {
         self.shared.changed.notified().await;
-    }
-}
-
-impl Shared {
-    fn table(&self) -> std::sync::MutexGuard<'_, PeerTable> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

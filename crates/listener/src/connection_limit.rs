@@ -1,8 +1,9 @@
 //! Limits the number of connections by closing the oldest one.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 /// A limit on the number of connections. When the limit is reached, a new connection is not refused. It
@@ -51,7 +52,7 @@ impl ConnectionLimit {
     }
 
     fn add_entry(&self, evicted: &Arc<Notify>) -> LimitEntry {
-        let mut connections = lock(&self.0.connections);
+        let mut connections = self.0.connections.lock();
         if connections.by_age.len() >= self.0.limit
             && let Some((_, oldest)) = connections.by_age.pop_first()
         {
@@ -68,7 +69,7 @@ impl ConnectionSlot {
     /// Moves the connection to another limit, where it counts as the newest one.
     pub fn move_to(&self, limit: &ConnectionLimit) {
         let entry = limit.add_entry(&self.evicted);
-        *lock(&self.entry) = entry;
+        *self.entry.lock() = entry;
     }
 
     /// Waits until a newer connection has evicted this one. The caller then has to close the connection.
@@ -76,7 +77,7 @@ impl ConnectionSlot {
         loop {
             self.evicted.notified().await;
             // Ignore the notification if it came from a limit that the connection has left (`move_to`).
-            if !lock(&self.entry).is_counted() {
+            if !self.entry.lock().is_counted() {
                 return;
             }
         }
@@ -85,18 +86,14 @@ impl ConnectionSlot {
 
 impl LimitEntry {
     fn is_counted(&self) -> bool {
-        lock(&self.limit.0.connections).by_age.contains_key(&self.number)
+        self.limit.0.connections.lock().by_age.contains_key(&self.number)
     }
 }
 
 impl Drop for LimitEntry {
     fn drop(&mut self) {
-        lock(&self.limit.0.connections).by_age.remove(&self.number);
+        self.limit.0.connections.lock().by_age.remove(&self.number);
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

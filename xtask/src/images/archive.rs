@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use tar::{Builder, EntryType, Header};
 
 use super::Architecture;
-use crate::cache::{Cache, hexadecimal};
+use crate::cache::Cache;
 use crate::command;
 
 /// How a container of an image starts.
@@ -64,7 +64,7 @@ pub(crate) fn write(
         "history": [{"created_by": "cargo xtask images"}],
     })
     .to_string();
-    let name = hexadecimal(&Sha256::digest(&config)) + ".json";
+    let name = hex::encode(Sha256::digest(&config)) + ".json";
     let manifest =
         json!([{"Config": name, "RepoTags": [reference], "Layers": [format!("{digest}/layer.tar")]}])
             .to_string();

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::{Registry, VERSION};
-use crate::cache::{Cache, hexadecimal};
+use crate::cache::Cache;
 use crate::images::Architecture;
 use crate::{checkout, command};
 
@@ -149,7 +149,7 @@ impl Image {
 }
 
 fn digest_of(manifest: &str) -> String {
-    format!("sha256:{}", hexadecimal(&Sha256::digest(manifest)))
+    format!("sha256:{}", hex::encode(Sha256::digest(manifest)))
 }
 
 #[cfg(test)]

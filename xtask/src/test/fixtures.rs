@@ -5,10 +5,10 @@ use std::ffi::OsString;
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::PathBuf;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use parking_lot::Mutex;
 
 use super::case::TestCase;
 use crate::cache::{self, Cache};
@@ -114,7 +114,7 @@ impl Fixtures {
             .extend(options.network_policies.map(|it| ("MATRIARCH_NETWORK_POLICIES", it.into())));
         for need in needs {
             if let Err(error) = fixtures.add(need, &cache, profile, &mut rig) {
-                fixtures.missing().insert(need.clone(), format!("{error:#}"));
+                fixtures.missing.lock().insert(need.clone(), format!("{error:#}"));
             }
         }
         Ok((fixtures, rig))
@@ -184,14 +184,10 @@ impl Fixtures {
         self.variables.insert(variable, value.into());
     }
 
-    fn missing(&self) -> MutexGuard<'_, BTreeMap<Need, String>> {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// On a broken rig, all later scenarios would fail without having tested anything. They are skipped instead, and
     /// so stay due in the ledger. None starts while this waits.
     pub(super) fn check_after_failure(&self) {
-        let mut missing = self.missing();
+        let mut missing = self.missing.lock();
         if self.rig_lock.is_none() || missing.contains_key(&Need::Rig) {
             return;
         }
@@ -203,13 +199,13 @@ impl Fixtures {
     }
 
     pub(super) fn ensure_complete(&self) -> Result<()> {
-        let errors: Vec<String> = self.missing().values().cloned().collect();
+        let errors: Vec<String> = self.missing.lock().values().cloned().collect();
         ensure!(errors.is_empty(), errors.join("\n"));
         Ok(())
     }
 
     pub(super) fn reason_to_skip(&self, case: &TestCase) -> Option<String> {
-        let need = case.needs.iter().find(|need| self.missing().contains_key(need))?;
+        let need = case.needs.iter().find(|need| self.missing.lock().contains_key(need))?;
         Some(format!("{need:?} could not be provided"))
     }
 

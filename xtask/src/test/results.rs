@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result};
+use parking_lot::Mutex;
 
 use super::case::TestCase;
 use super::layers::Layer;
@@ -123,10 +123,6 @@ impl Results {
         Ok(Self { home: home.to_owned(), directory, times, tally: Mutex::default() })
     }
 
-    fn tally(&self) -> MutexGuard<'_, Tally> {
-        self.tally.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn log(&self, layer: Layer, name: &str, round: u16) -> PathBuf {
         self.directory.join(format!("{layer}.{:.230}.{round}.log", name.replace("::", ".").replace('/', "-")))
     }
@@ -146,7 +142,7 @@ impl Results {
         took: Duration,
         outcome: &TestOutcome,
     ) -> Result<()> {
-        let mut tally = self.tally();
+        let mut tally = self.tally.lock();
         tally.tests.push((layer, name.to_owned(), outcome.clone()));
         // A later repetition does not make up for a failure.
         let has_failed = tally.failures().any(|failure| (failure.0, failure.1) == (layer, name));
@@ -161,7 +157,7 @@ impl Results {
 
     /// `took` includes the builds. An error counts as one failed test.
     pub(super) fn end_layer(&self, layer: Layer, took: Duration, outcome: Result<()>) -> Result<()> {
-        *self.tally().layers.entry(layer).or_default() += took;
+        *self.tally.lock().layers.entry(layer).or_default() += took;
         self.write_time(took, "total", layer, "")?;
         let Err(error) = outcome else { return self.mark(layer, SETUP, false) };
         println!("{error:#}");
@@ -179,12 +175,12 @@ impl Results {
     }
 
     pub(super) fn has_failures(&self) -> bool {
-        self.tally().failures().next().is_some()
+        self.tally.lock().failures().next().is_some()
     }
 
     /// Returns whether no test has failed.
     pub(super) fn print_summary(&self) -> bool {
-        let tally = self.tally();
+        let tally = self.tally.lock();
         println!("====");
         // Repeat the failures, with long lines cut so that every failure fits into the end of a log.
         for (layer, name, why) in tally.failures() {

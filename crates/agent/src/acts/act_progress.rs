@@ -3,10 +3,10 @@
 //! While the agent waits for PostgreSQL's processes, `Context::sample_server_work` measures their progress
 //! and records it here. The agent also uses these measurements to detect stalls.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ha::Instant;
+use parking_lot::Mutex;
 
 use crate::clock;
 
@@ -40,7 +40,7 @@ struct Obstacle {
 impl ActProgress {
     pub(crate) fn note(&self, what: &'static str, done: u64, total: Option<u64>) {
         let now = clock::now();
-        let mut last = self.lock();
+        let mut last = self.0.lock();
         let (before, logged_at, advanced_at) = match &*last {
             Some(noted) if noted.what == what => (noted.done, noted.logged_at, noted.advanced_at),
             _ => (0, now, now),
@@ -58,52 +58,48 @@ impl ActProgress {
 
     /// Records that the work is still active, even if no more bytes are done.
     pub(crate) fn note_activity(&self) {
-        if let Some(noted) = &mut *self.lock() {
+        if let Some(noted) = &mut *self.0.lock() {
             noted.advanced_at = clock::now();
         }
     }
 
     /// Records why the work cannot go on. After `tolerated`, this is a problem of the member.
     pub(crate) fn note_obstacle(&self, why: String, tolerated: Duration) {
-        if let Some(noted) = &mut *self.lock() {
+        if let Some(noted) = &mut *self.0.lock() {
             let since = noted.obstacle.as_ref().map_or_else(clock::now, |known| known.since);
             noted.obstacle = Some(Obstacle { why, since, tolerated });
         }
     }
 
     pub(crate) fn forget_obstacle(&self) {
-        if let Some(noted) = &mut *self.lock() {
+        if let Some(noted) = &mut *self.0.lock() {
             noted.obstacle = None;
         }
     }
 
     /// Why the work cannot go on, if that has lasted longer than is tolerated.
     pub(crate) fn lasting_obstacle(&self, now: Instant) -> Option<String> {
-        let noted = self.lock();
+        let noted = self.0.lock();
         let obstacle = noted.as_ref()?.obstacle.as_ref()?;
         (now.since(obstacle.since) >= obstacle.tolerated).then(|| obstacle.why.clone())
     }
 
     pub(crate) fn advanced_at(&self) -> Option<Instant> {
-        self.lock().as_ref().map(|noted| noted.advanced_at)
+        self.0.lock().as_ref().map(|noted| noted.advanced_at)
     }
 
     /// `None` unless the work knows its total.
     pub(crate) fn bytes_left(&self) -> Option<u64> {
-        self.lock().as_ref().and_then(|noted| Some(noted.total?.saturating_sub(noted.done)))
+        self.0.lock().as_ref().and_then(|noted| Some(noted.total?.saturating_sub(noted.done)))
     }
 
     pub(crate) fn forget(&self) {
-        *self.lock() = None;
+        *self.0.lock() = None;
     }
 
     /// Describes the progress, for example `cloning: 3.2 of 41 GiB`.
     pub(crate) fn text(&self) -> Option<String> {
-        self.lock().as_ref().map(NotedWork::to_string)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<NotedWork>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().as_ref().map(NotedWork::to_string)
     }
 }
 

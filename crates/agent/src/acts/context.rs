@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -10,6 +10,7 @@ use api::settings::PostgresSettings;
 use api::{MemberSettings, SuperuserLogin};
 use ha::{Bootstrap, Gate, Incarnation, MemberId, Names, Upstream};
 use kubernetes::Calls;
+use parking_lot::Mutex;
 use postgres::command::process_work::ProcessWork;
 use postgres::command::stall::Sample;
 use postgres::files::binaries::Binaries;
@@ -150,7 +151,7 @@ impl Context {
 
     /// Whether the passwords have been compared with these Secrets in this run of PostgreSQL.
     pub(crate) fn is_compared_with(&self, run: u64, secrets: &PasswordSecrets) -> bool {
-        let compared = self.memory.compared_secrets.lock().unwrap_or_else(PoisonError::into_inner);
+        let compared = self.memory.compared_secrets.lock();
         compared.as_ref().is_some_and(|(of, with)| *of == run && with == secrets)
     }
 

@@ -16,10 +16,11 @@ pub(super) mod outcome;
 pub(super) mod pause_clock;
 mod state;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ha::{AttemptStep, ConvertedCopy, Record, UpgradeProgress};
+use parking_lot::Mutex;
 use postgres::Layout;
 use postgres::files::off_thread;
 use postgres::upgrade::{self, PreparedDirectory, Proof, VolumeFitness};
@@ -80,10 +81,6 @@ impl SharedUpgrade {
     async fn wait_until(&self, holds: impl FnMut(&UpgradeState) -> bool) {
         // `self` has the sender, so the channel cannot close.
         self.subscribe().wait_for(holds).await.ok();
-    }
-
-    fn results(&self) -> MutexGuard<'_, StepResults> {
-        self.results.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn announce(&self, system_identifier: u64, step: AttemptStep) {

@@ -9,13 +9,14 @@ mod receiver;
 pub(crate) mod report;
 mod schedule;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use api::PoolRole;
 use ha::{Instant, Lsn, Position, Upstream};
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use postgres::files::off_thread;
 use postgres::replication::spool::release::ReleasePoint;
 use postgres::replication::spool::search::Search;
@@ -77,7 +78,7 @@ struct SpoolExtent {
 
 impl Shadow {
     fn state(&self) -> MutexGuard<'_, ShadowState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn show(&self, spool: &Spool) {

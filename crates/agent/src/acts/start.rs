@@ -7,7 +7,6 @@
 pub(super) mod room;
 
 use std::ffi::OsString;
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
@@ -72,8 +71,7 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
     remove_planted_history(&context.server).await?;
     prepare_standby_start(&context.server.layout).await?;
     context.server.facts.reset();
-    let rewound_to =
-        context.memory.upstream_after_rewind.lock().unwrap_or_else(PoisonError::into_inner).take();
+    let rewound_to = context.memory.upstream_after_rewind.lock().take();
     if let Some(timeline) = context.promise.get().catching_up {
         let upstream = if let Some(upstream) = rewound_to {
             upstream

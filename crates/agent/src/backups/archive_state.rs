@@ -6,13 +6,14 @@ pub(crate) mod duty;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::{ArchiveGap, BackupStatus, MemberSettings};
 use backup::Installation;
 use ha::{Announcement, Bootstrap, Condition, MemberName, View};
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use postgres::Layout;
 use postgres::files::durable_file::DurableFile;
 use postgres::settings::ArchiveMode;
@@ -44,11 +45,11 @@ pub(crate) struct Archiving {
     /// Held during a backup, so that several repositories do not multiply the load on the database.
     pub(super) backup_lock: tokio::sync::Mutex<()>,
     /// By repository name. It outlives the destinations, which a restart of PostgreSQL replaces.
-    last_reads: Mutex<BTreeMap<String, LastRead>>,
+    pub(super) last_reads: Mutex<BTreeMap<String, LastRead>>,
     gaps: Mutex<Gaps>,
-    gaps_path: PathBuf,
-    window_ends: Mutex<BTreeMap<String, WindowEnd>>,
-    window_ends_path: PathBuf,
+    pub(super) gaps_file: DurableFile<Gaps>,
+    pub(super) window_ends: Mutex<BTreeMap<String, WindowEnd>>,
+    pub(super) window_ends_file: DurableFile<BTreeMap<String, WindowEnd>>,
     /// The last reported status. It can list hundreds of backups, so it is rebuilt only when it changes.
     status: Mutex<Arc<BackupStatus>>,
 }
@@ -64,9 +65,9 @@ impl Archiving {
             backup_lock: tokio::sync::Mutex::default(),
             last_reads: Mutex::default(),
             gaps: Mutex::default(),
-            gaps_path: layout.state_directory().join("archive-gaps.json"),
+            gaps_file: DurableFile::new(layout.state_directory().join("archive-gaps.json")),
             window_ends: Mutex::default(),
-            window_ends_path: layout.state_directory().join("window-ends.json"),
+            window_ends_file: DurableFile::new(layout.state_directory().join("window-ends.json")),
             status: Mutex::default(),
         }
     }
@@ -117,7 +118,7 @@ impl Archiving {
             return;
         };
         let gaps = self.gaps().clone();
-        notes.window_ends.clone_from(&self.window_ends());
+        notes.window_ends.clone_from(&self.window_ends.lock());
         notes.window_ends.retain(|repository, _| destinations.iter().any(|it| it.name() == repository));
         let mut locked: Vec<_> = destinations.iter().map(|destination| destination.state()).collect();
         for state in &mut locked {
@@ -130,7 +131,7 @@ impl Archiving {
         notes.archived = locked.iter().map(|state| state.last_segment.clone()).min().flatten();
         notes.archive_gaps = Some(gaps);
         let reports = || locked.iter().map(|state| &state.status);
-        let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut status = self.status.lock();
         let cluster_uid = directory_of(wanted, record).to_string();
         if status.cluster_uid != cluster_uid || !reports().eq(&status.repositories) {
             *status = Arc::new(BackupStatus { cluster_uid, repositories: reports().cloned().collect() });
@@ -195,7 +196,9 @@ impl Archiving {
                 if let Some(gaps) = leader.and_then(|leader| leader.archive_gaps.as_ref()) {
                     self.gaps().clone_from(gaps);
                 }
-                self.window_ends().extend(leader.into_iter().flat_map(|leader| leader.window_ends.clone()));
+                self.window_ends
+                    .lock()
+                    .extend(leader.into_iter().flat_map(|leader| leader.window_ends.clone()));
                 let archived = leader.and_then(|notes| notes.archived.clone());
                 archived.map_or(Duty::Keep, |archived| Duty::KeepBeyond { archived })
             }
@@ -207,23 +210,7 @@ impl Archiving {
         });
     }
 
-    pub(super) fn last_reads(&self) -> MutexGuard<'_, BTreeMap<String, LastRead>> {
-        self.last_reads.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn window_ends_file(&self) -> DurableFile<BTreeMap<String, WindowEnd>> {
-        DurableFile::new(self.window_ends_path.clone())
-    }
-
-    pub(super) fn window_ends(&self) -> MutexGuard<'_, BTreeMap<String, WindowEnd>> {
-        self.window_ends.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    pub(super) fn gaps_file(&self) -> DurableFile<Gaps> {
-        DurableFile::new(self.gaps_path.clone())
-    }
-
     pub(crate) fn gaps(&self) -> MutexGuard<'_, Gaps> {
-        self.gaps.lock().unwrap_or_else(PoisonError::into_inner)
+        self.gaps.lock()
     }
 }

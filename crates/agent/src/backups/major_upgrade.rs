@@ -141,11 +141,10 @@ pub(crate) async fn link_directories(
 
 /// Timelines begin again in the new directory, so no backup there would ever close a gap of the old one.
 pub(crate) async fn forget_old_archive(archiving: &Archiving) -> anyhow::Result<()> {
-    let (gaps, window_ends) = (archiving.gaps_file(), archiving.window_ends_file());
-    gaps.delete().await?;
-    window_ends.delete().await?;
+    archiving.gaps_file.delete().await?;
+    archiving.window_ends_file.delete().await?;
     archiving.gaps().clear();
-    archiving.window_ends().clear();
+    archiving.window_ends.lock().clear();
     Ok(())
 }
 

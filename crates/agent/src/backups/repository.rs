@@ -72,7 +72,7 @@ async fn read_and_keep(
 ) -> anyhow::Result<backup::RepositoryConfig> {
     let config = read(context, repository, cluster).await?;
     let last = LastRead { spec: repository.clone(), config: config.clone() };
-    context.archiving.last_reads().insert(repository.name.clone(), last);
+    context.archiving.last_reads.lock().insert(repository.name.clone(), last);
     Ok(config)
 }
 
@@ -82,7 +82,7 @@ fn last_read(
     repository: &Repository,
     cluster: Option<&str>,
 ) -> Option<backup::RepositoryConfig> {
-    let all = context.archiving.last_reads();
+    let all = context.archiving.last_reads.lock();
     let last = all.get(&repository.name).filter(|last| last.spec == *repository)?;
     Some(backup::RepositoryConfig { path: path_in(repository.store()?, cluster), ..last.config.clone() })
 }

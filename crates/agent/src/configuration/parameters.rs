@@ -5,11 +5,11 @@
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::RefusalCode;
 use api::settings::{MemberSettings, PostgresSettings};
+use parking_lot::Mutex;
 use postgres::files::extension_images::ExtensionImages;
 use postgres::server::log_line::without_prefix;
 pub(crate) use postgres::settings::parameters::ValidationExtent;
@@ -112,11 +112,11 @@ impl Parameters {
     }
 
     pub(crate) fn get(&self) -> ParameterState {
-        self.lock().clone()
+        self.state.lock().clone()
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut ParameterState)) {
-        change(&mut self.lock());
+        change(&mut self.state.lock());
     }
 
     pub(crate) fn server_details(
@@ -147,12 +147,12 @@ impl Parameters {
 
     /// The code for the announcement's `parameters_refused`.
     pub(crate) fn refusal_code(&self, wanted: &PostgresSettings) -> Option<RefusalCode> {
-        let state = self.lock();
+        let state = self.state.lock();
         state.refused.as_ref().filter(|(refused, _)| refused == wanted).map(|(_, refusal)| refusal.code)
     }
 
     pub(crate) fn accepted_or(&self, wanted: &PostgresSettings) -> PostgresSettings {
-        self.lock().accepted.clone().unwrap_or_else(|| wanted.clone())
+        self.state.lock().accepted.clone().unwrap_or_else(|| wanted.clone())
     }
 
     /// Checks `wanted` with PostgreSQL's binaries, and returns whether it passes. Needs a data directory.
@@ -302,7 +302,7 @@ impl Parameters {
 
     /// Lets an edit be tried again after it was undone, because the cause of its refusal may be gone.
     pub(crate) fn forget_outdated_refusal(&self, wanted: &PostgresSettings) {
-        self.lock().refused.take_if(|(refused, _)| *refused != *wanted);
+        self.state.lock().refused.take_if(|(refused, _)| *refused != *wanted);
     }
 
     /// Restores the last values that PostgreSQL has run with, after it failed to start with newer ones.
@@ -326,10 +326,6 @@ impl Parameters {
             }
             state.refused = Some((wanted.clone(), refusal));
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ParameterState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -4,7 +4,6 @@
 use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use ha::MemberName;
@@ -70,8 +69,7 @@ pub(super) async fn fetch(
     to: &Path,
     shared: &Shared,
 ) -> io::Result<ArchiveDigest> {
-    let address =
-        shared.outgoing_tasks.lock().unwrap_or_else(PoisonError::into_inner).get(from).map(|it| it.0);
+    let address = shared.outgoing_tasks.lock().get(from).map(|it| it.0);
     let address = address.ok_or_else(|| io::Error::other(format!("the address of {from} is unknown")))?;
     let trusted = shared.trust.borrow().clone().ok_or_else(|| io::Error::other("no certificates yet"))?;
     let stream =

@@ -84,7 +84,7 @@ async fn serve_connection(
             let message: Message = serde_json::from_slice(frame)?;
             let name = message.announcement.member.name.clone();
             let is_news = {
-                let mut table = shared.table();
+                let mut table = shared.table.lock();
                 let is_news = table.receive(connection, message.announcement, clock::now());
                 table.receive_notes(connection, &name, message.notes);
                 is_news

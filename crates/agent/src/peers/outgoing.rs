@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ha::announcement::HEARTBEAT;
@@ -90,9 +90,9 @@ async fn announce_until_closed(
         let announcement = latest.borrow_and_update().clone();
         let Some(announcement) = announcement else { continue };
         let frame = {
-            let echoes = shared.table().echoes();
+            let echoes = shared.table.lock().echoes();
             let announcement = Announcement { sent_at: clock::now(), echoes, ..(*announcement).clone() };
-            let notes = shared.notes.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let notes = shared.notes.lock().clone();
             wire::frame::encode(&Message { announcement, notes })?
         };
         timeout(WRITE_TIMEOUT, async {
@@ -129,7 +129,7 @@ async fn dial(name: &MemberName, address: IpAddr, shared: &Shared) -> io::Result
             None => true,
             Some(port) => refused(&connect(SocketAddr::new(address, port)).await),
         };
-        if dead && shared.table().mark_refused(name, since) {
+        if dead && shared.table.lock().mark_refused(name, since) {
             tracing::info!(peer = %name, %address, "a peer refuses connections");
             shared.changed.notify_one();
         }

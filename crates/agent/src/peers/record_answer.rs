@@ -3,10 +3,10 @@
 //! The driver replaces the answer in every iteration. The answer expires soon, because the last answer of a
 //! hanging driver may be out of date.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::{Instant, Kept};
+use parking_lot::Mutex;
 
 /// A working driver replaces the answer many times within this time.
 const MAX_AGE: Duration = Duration::from_secs(2);
@@ -16,11 +16,11 @@ pub(super) struct RecordAnswer(Mutex<Option<(Kept, Instant)>>);
 
 impl RecordAnswer {
     pub(super) fn set(&self, kept: Option<Kept>, at: Instant) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = kept.map(|kept| (kept, at));
+        *self.0.lock() = kept.map(|kept| (kept, at));
     }
 
     pub(super) fn fresh(&self, now: Instant) -> Option<Kept> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let known = self.0.lock().clone();
         known.filter(|(_, at)| now.since(*at) <= MAX_AGE).map(|(kept, _)| kept)
     }
 }

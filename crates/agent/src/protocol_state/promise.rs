@@ -7,10 +7,11 @@
 #![allow(clippy::disallowed_methods, reason = "only other threads load and store the file")]
 
 use std::io::ErrorKind;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use anyhow::{Context as _, ensure};
 use ha::{Incarnation, Promise};
+use parking_lot::Mutex;
 use postgres::Layout;
 use postgres::files::durable::DurableError;
 use postgres::files::durable_file::{DurableFile, DurableFileError};
@@ -65,7 +66,7 @@ impl PromiseStore {
     }
 
     fn change(&self, change: impl FnOnce(&mut Promise)) -> anyhow::Result<Promise> {
-        let _writing = self.writing.lock().unwrap_or_else(PoisonError::into_inner);
+        let _writing = self.writing.lock();
         let before = self.get();
         let mut after = before.clone();
         change(&mut after);

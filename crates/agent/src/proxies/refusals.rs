@@ -4,10 +4,10 @@
 //! written, and the next line counts the omitted ones.
 
 use std::net::IpAddr;
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::Instant;
+use parking_lot::Mutex;
 use postgres::catalog::roles::proxied_login::Refusal;
 use wire::proxy::Reply;
 
@@ -28,7 +28,7 @@ struct LineBudget {
 impl RefusalLog {
     pub(super) fn refuse(&self, client: IpAddr, refusal: Refusal, hint: Option<String>) -> Reply {
         let Refusal { sqlstate, message, .. } = refusal;
-        if let Some(omitted) = self.0.lock().unwrap_or_else(PoisonError::into_inner).take_line(clock::now()) {
+        if let Some(omitted) = self.0.lock().take_line(clock::now()) {
             tracing::info!(%client, sqlstate, why = message, omitted, "refused a login through the proxy");
         }
         Reply::Refused { sqlstate: sqlstate.to_owned(), message, hint }

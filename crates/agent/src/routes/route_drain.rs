@@ -11,10 +11,10 @@
 //! If the slice does not change, the gate opens after a timeout, so that readers are not locked out forever.
 //! A standby that was not the leader keeps its gate open, so that reads do not depend on the API server.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ha::Instant;
+use parking_lot::Mutex;
 
 /// kube-proxy takes up to a second to apply a change of an EndpointSlice (K4).
 const PROXY_DELAY: Duration = Duration::from_secs(1);
@@ -45,7 +45,7 @@ impl RouteDrain {
     /// Call this in every iteration of the main loop. `here` is whether the slice points to this pod, and
     /// `leads` is whether the newest known record names this member. Each is `None` if unknown.
     pub(crate) fn observe(&self, here: Option<bool>, leads: Option<bool>, now: Instant) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if let Some(here) = here {
             state.here = Some(here);
             if here {
@@ -63,12 +63,12 @@ impl RouteDrain {
 
     /// Call this while PostgreSQL is a primary. It resets the timer for `MAX_CLOSED_WITHOUT_LEADER`.
     pub(crate) fn observe_primary(&self) {
-        self.lock().closed_without_leader = None;
+        self.0.lock().closed_without_leader = None;
     }
 
     /// Whether this member must keep its gate closed as a standby.
     pub(crate) fn keeps_gate_closed(&self, now: Instant) -> bool {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         let may_be_here = state.here.unwrap_or(state.was_leader);
         let Some(since) = state.other_leader_since else {
             // Nobody calls this function during crash recovery, so restart the timeout after a long pause.
@@ -83,10 +83,6 @@ impl RouteDrain {
             return now.since(since) < MAX_CLOSED_WITH_LEADER;
         }
         state.last_here_at.is_some_and(|at| now.since(at) < PROXY_DELAY)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, DrainState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

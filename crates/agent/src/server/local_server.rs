@@ -1,10 +1,11 @@
 //! This member's PostgreSQL server: its files, its processes, its programs and what is known about it.
 
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use ha::{Bootstrap, Record};
+use parking_lot::Mutex;
 use postgres::Layout;
 use postgres::command::controldata::{self, ControlData};
 use postgres::files::binaries::{Binaries, BinariesError, Major, SUPPORTED, version_of};
@@ -122,7 +123,7 @@ impl LocalServer {
     /// Returns the binaries for the data directory, or for the spec's major version if there is no data yet.
     /// After a major upgrade the record decides, because both of these may still have the old version.
     pub(crate) fn binaries(&self) -> anyhow::Result<Binaries> {
-        let mut known = self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known_binaries.lock();
         if let Some(upgraded) = self.upgraded_binaries(self.promise.get().last_record.as_ref()) {
             return Ok(known.insert(upgraded.clone()).clone());
         }
@@ -131,7 +132,7 @@ impl LocalServer {
         if let Some(binaries) = known.as_ref().filter(|known| wanted.is_none_or(|it| it == known.major())) {
             return Ok(binaries.clone());
         }
-        let data_major = self.data_major.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let data_major = self.data_major.lock().clone();
         let has_data = data_major != Ok(None);
         // While there is no data, the spec's version may change and make the cached binaries wrong.
         let chosen = has_data || self.config.pg_bin.is_some();
@@ -188,14 +189,14 @@ impl LocalServer {
         let layout = self.layout.clone();
         let is_disabled = off_thread::run(move || postgres::upgrade::is_disabled(&layout)).await;
         let major = read_data_major(&self.layout).await;
-        self.data_major.lock().unwrap_or_else(PoisonError::into_inner).clone_from(&major);
+        self.data_major.lock().clone_from(&major);
         let is_older = |upgraded: &Binaries| major.ok().flatten().is_some_and(|data| data < upgraded.major());
         is_disabled || self.upgraded_binaries(self.promise.get().last_record.as_ref()).is_some_and(is_older)
     }
 
     /// The last result of [`Self::binaries`]. Unlike that function, this reads no file.
     pub(crate) fn known_binaries(&self) -> Option<Binaries> {
-        self.known_binaries.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.known_binaries.lock().clone()
     }
 
     pub(crate) async fn read_control_file(&self, binaries: &Binaries) -> anyhow::Result<ControlData> {

@@ -1,8 +1,8 @@
 //! Holds the last measured size and free space of the member's volume.
 
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError};
 
+use parking_lot::Mutex;
 use postgres::Layout;
 use postgres::files::durable::DurableError;
 use postgres::files::volume::{VolumeSpace, wal_bytes};
@@ -69,7 +69,7 @@ impl MeasuredVolume {
     }
 
     fn get(&self) -> Option<(VolumeSpace, VolumeSizes)> {
-        *self.known.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.known.lock()
     }
 
     /// After an error, the last values stay.
@@ -89,7 +89,7 @@ impl MeasuredVolume {
 
     fn store(&self, space: VolumeSpace, wal: u64) {
         let volume = VolumeSizes { size: space.size, room: space.free.saturating_add(wal) };
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         *known = Some((space, known.map_or(volume, |(_, known)| volume.without_small_changes(known))));
     }
 }

@@ -10,11 +10,12 @@ mod private_server;
 mod state;
 mod supervisor_link;
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use ha::{Boot, Instant};
+use parking_lot::Mutex;
 use postgres::steps::{self, StepKind};
 use tokio::sync::watch;
 
@@ -244,7 +245,7 @@ impl Postmaster {
 
     /// Keeps the details of PostgreSQL's messages out of the log, or lets them in. The next call repeats a failed one.
     pub fn set_terse_log(&self, on: bool) {
-        let mut sent = self.inner.terse_log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut sent = self.inner.terse_log.lock();
         if *sent != Some(on) && self.inner.to_supervisor.send(&ToSupervisor::TerseLog { on }).is_ok() {
             *sent = Some(on);
         }

@@ -7,9 +7,10 @@
 //! stores the new value after verifying the change. Every start of PostgreSQL resets all facts.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use ha::{Gate, Incarnation, Lsn, Names, Position, Upstream};
+use parking_lot::Mutex;
 use postgres::replication::logical_slots::SlotInventory;
 use postgres::settings::GateState;
 
@@ -173,7 +174,7 @@ impl Default for SharedServerFacts {
 
 impl SharedServerFacts {
     pub(crate) fn get(&self) -> ServerFacts {
-        self.lock().clone()
+        self.0.lock().clone()
     }
 
     /// Reads the gate's state from `pg_hba.conf`, for an agent that restarted while PostgreSQL kept running.
@@ -183,12 +184,12 @@ impl SharedServerFacts {
     }
 
     pub(crate) fn update(&self, change: impl FnOnce(&mut ServerFacts)) {
-        change(&mut self.lock());
+        change(&mut self.0.lock());
     }
 
     /// Call this before PostgreSQL starts and after it has ended.
     pub(crate) fn reset(&self) {
-        let mut facts = self.lock();
+        let mut facts = self.0.lock();
         *facts = ServerFacts::of_run(facts.run + 1);
     }
 
@@ -196,10 +197,6 @@ impl SharedServerFacts {
     pub(crate) fn mark_stopping(&self) -> StoppingMark<'_> {
         self.update(|facts| facts.stopping = true);
         StoppingMark(self)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, ServerFacts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -5,9 +5,10 @@
 //! was cancelled. Long operations, such as a checkpoint, open their own session.
 
 use std::ops::Deref;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use postgres::server::session::ConnectError;
 use postgres::{Layout, Session};
 
@@ -33,7 +34,7 @@ impl SessionPool {
         layout: &Layout,
         postmaster: Option<u32>,
     ) -> Result<PooledSession<'_>, ConnectError> {
-        let kept = self.0.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let kept = self.0.lock().take();
         let kept = kept.filter(|(of, session)| Some(*of) == postmaster && session.is_reusable());
         let session = match kept {
             Some((_, session)) => session,
@@ -54,7 +55,7 @@ impl Deref for PooledSession<'_> {
 impl Drop for PooledSession<'_> {
     fn drop(&mut self) {
         if let Some(postmaster) = self.postmaster.filter(|_| self.session.is_reusable()) {
-            let mut idle = self.pool.0.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut idle = self.pool.0.lock();
             *idle = Some((postmaster, Arc::clone(&self.session)));
         }
     }

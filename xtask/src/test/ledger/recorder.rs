@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
 use anyhow::{Result, bail, ensure};
+use parking_lot::Mutex;
 
 use super::{FILE, LastRun, Ledger, RowName, RowVerdict, code};
 use crate::test::case::TestCase;
@@ -39,7 +39,7 @@ impl Recorder {
 
     /// Fails from the first time that the code differs from that commit, because a build may have picked it up.
     pub(in crate::test) fn tested_commit(&self) -> Result<String> {
-        let mut commit = self.commit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut commit = self.commit.lock();
         if let Ok(Err(error)) = commit.as_ref().map(|commit| ensure_unchanged(&self.tree, commit)) {
             *commit = Err(format!("{error:#}"));
         }
@@ -53,7 +53,7 @@ impl Recorder {
     pub(in crate::test) fn add_layer(&self, layer: Layer, tests: &[TestCase]) -> Result<()> {
         let mut names = BTreeSet::new();
         for name in tests.iter().filter_map(TestCase::ledger_row) {
-            self.rows().entry((layer, name.to_owned())).or_default().tests += 1;
+            self.rows.lock().entry((layer, name.to_owned())).or_default().tests += 1;
             names.insert(name);
         }
         self.edit(|ledger, _| ledger.set_rows(layer, &names))
@@ -61,7 +61,7 @@ impl Recorder {
 
     /// Returns whether the test may start. When the time is up, only rows that have begun are completed.
     pub(in crate::test) fn begin(&self, layer: Layer, case: &TestCase, is_time_up: bool) -> bool {
-        let mut rows = self.rows();
+        let mut rows = self.rows.lock();
         let Some(row) = case.ledger_row().and_then(|name| rows.get_mut(&(layer, name.to_owned()))) else {
             return !is_time_up;
         };
@@ -72,7 +72,7 @@ impl Recorder {
     }
 
     pub(super) fn has_begun(&self, name: &RowName) -> bool {
-        self.rows().get(name).is_some_and(|row| row.started.is_some())
+        self.rows.lock().get(name).is_some_and(|row| row.started.is_some())
     }
 
     /// A failure is written at once, and a pass only when every test of the row has passed in every round.
@@ -84,7 +84,7 @@ impl Recorder {
         took: Duration,
     ) -> Result<()> {
         let Some(name) = case.ledger_row().map(|name| (layer, name.to_owned())) else { return Ok(()) };
-        let mut rows = self.rows();
+        let mut rows = self.rows.lock();
         let Some(row) = rows.get_mut(&name) else { return Ok(()) };
         row.results += 1;
         row.verdict = row.verdict.max(verdict);
@@ -113,10 +113,6 @@ impl Recorder {
                 Ok(())
             }
         }
-    }
-
-    fn rows(&self) -> MutexGuard<'_, BTreeMap<RowName, RowProgress>> {
-        self.rows.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -1,11 +1,12 @@
 //! Remembers the last failed attempt to create a cluster's first data directory, to delay an identical retry.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use api::MemberSettings;
 use ha::Instant;
+use parking_lot::Mutex;
 use postgres::catalog::script::Script;
 
 use crate::configuration::hba_secret::HbaSecretContents;
@@ -71,7 +72,7 @@ pub(crate) struct FailedAttempt {
 impl FailedAttempt {
     /// Returns the error of an identical attempt that failed recently. Otherwise the caller makes the attempt.
     pub(crate) fn recent_error(&self, wanted: &InitAttempt, now: Instant) -> Option<String> {
-        let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let last = self.last.lock();
         let same = last.as_ref().filter(|failure| failure.attempt.is_same_as(wanted));
         if let Some(failure) = same.filter(|failure| now.since(failure.at) < RETRY_DELAY) {
             return Some(failure.why.clone());
@@ -88,7 +89,7 @@ impl FailedAttempt {
     }
 
     pub(crate) fn note(&self, attempt: InitAttempt, error: &anyhow::Error, now: Instant) {
-        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut last = self.last.lock();
         let is_retry = last.as_ref().is_some_and(|failure| failure.attempt.is_same_as(&attempt));
         let is_first_interruption = error.is::<Interrupted>() && !is_retry;
         *last = Some(Failure { at: now, attempt, why: format!("{error:#}"), is_first_interruption });
@@ -96,7 +97,7 @@ impl FailedAttempt {
 
     /// Call this as soon as the stored attempt is no longer needed, because its SQL may contain passwords.
     pub(crate) fn forget(&self) {
-        *self.last.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.last.lock() = None;
     }
 }
 

@@ -17,10 +17,10 @@ use crate::peers::ArchiveOffer;
 pub(crate) async fn stop_leader(context: &Context, system: u64) -> anyhow::Result<()> {
     let step = async {
         let is_prepared =
-            context.upgrade.results().prepared.as_ref().is_some_and(|it| it.system_identifier == system);
+            context.upgrade.results.lock().prepared.as_ref().is_some_and(|it| it.system_identifier == system);
         ensure!(is_prepared, "the check was interrupted");
         let wanted = context.settings()?.upgrade.clone().context("the upgrade was cancelled")?;
-        context.upgrade.results().last_wal =
+        context.upgrade.results.lock().last_wal =
             (!wanted.without_backup).then(|| LastWal::plan(&context.backups));
         stop::stop_for_upgrade(context, || pause_clock::store_start(&context.config.places, system)).await?;
 
@@ -47,7 +47,7 @@ async fn convert_and_pack(
     let _directory = shared.directory.lock().await;
     let major = stored_attempt(context, system)?.major;
     ensure!(server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    let results = std::mem::take(&mut *shared.results());
+    let results = std::mem::take(&mut *shared.results.lock());
     let prepared = results.prepared.filter(|it| it.system_identifier == system);
     let prepared = prepared.context("the conversion was interrupted")?;
     if let Some(last_wal) = results.last_wal {
@@ -72,7 +72,7 @@ async fn convert_and_pack(
 pub(crate) async fn prove(context: &Context, system: u64, checkpoint: Position) -> anyhow::Result<()> {
     let step = async {
         let proof = upgrade::prove(&context.server.layout, checkpoint).await?;
-        context.upgrade.results().proof = Some(proof);
+        context.upgrade.results.lock().proof = Some(proof);
         Ok(AttemptStep::Proven { checkpoint })
     };
     announce_outcome(context, system, Box::pin(step).await)
@@ -87,7 +87,7 @@ pub(crate) async fn link(context: &Context, system: u64, from: &Upstream) -> any
 async fn fetch_and_link(context: &Context, system: u64, from: &Upstream) -> anyhow::Result<()> {
     let (layout, shared) = (&context.server.layout, &context.upgrade);
     let _directory = shared.directory.lock().await;
-    let proof = shared.results().proof.take().context("the linking was interrupted")?;
+    let proof = shared.results.lock().proof.take().context("the linking was interrupted")?;
     // This member may have run a trial as an earlier leader.
     let _ended = shared.next.end_programs(&context.server.postmaster).await?;
     let archive = upgrade::prepare_download(layout).await?;

@@ -160,7 +160,7 @@ async fn judge_trial(
 async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
     let Context { server, upgrade: shared, .. } = context;
     let _directory = shared.directory.lock().await;
-    shared.results().prepared = None;
+    shared.results.lock().prepared = None;
     ensure!(!shared.read_marker(&server.layout).await?, "the files of the last attempt are not removed yet");
     let (old, settings) = (server.binaries()?, server_settings(context)?);
     let trust = code_trust(context)?;
@@ -168,7 +168,7 @@ async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
     let programs = Converter { layout: &server.layout, old: &old, new: &new, settings: &settings, trust };
     let pools = pools_to_try(context.settings()?.as_ref())?;
     let trial = Box::pin(programs.trial(&pools)).await?;
-    shared.results().prepared.clone_from(&trial.prepared);
+    shared.results.lock().prepared.clone_from(&trial.prepared);
     Ok(trial)
 }
 
@@ -235,7 +235,7 @@ async fn offer_attempt(
 ) -> anyhow::Result<()> {
     let shared = &context.upgrade;
     let system =
-        shared.results().prepared.as_ref().context("the trial's directory is gone")?.system_identifier;
+        shared.results.lock().prepared.as_ref().context("the trial's directory is gone")?.system_identifier;
     if shared.get().checkpointed_for != Some(system) {
         write_checkpoints(context, system).await;
         // A standby also answers if its checkpoint fails or stalls. One that is lost becomes an obstacle.

@@ -85,7 +85,7 @@ pub(super) async fn remove_leftovers(context: &Context) -> anyhow::Result<()> {
 async fn discard_directory(context: &Context) -> anyhow::Result<()> {
     let Context { server, upgrade: shared, .. } = context;
     context.channel.offer_archive(None);
-    shared.results().prepared = None;
+    shared.results.lock().prepared = None;
     let _ended = shared.next.end_programs(&server.postmaster).await?;
     upgrade::discard(&server.layout).await?;
     shared.read_marker(&server.layout).await.map(drop)

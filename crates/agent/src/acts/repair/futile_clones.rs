@@ -3,10 +3,10 @@
 //! Each attempt reads the whole database on the leader. So after such a failure the member says what helps, and waits
 //! until the spec is edited, the volume has more room, the leader writes much less, or the pod restarts.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ha::{Instant, Lsn};
+use parking_lot::Mutex;
 use postgres::command::basebackup::CloneError;
 
 /// One complete copy can be wasted by a failover or a burst of writes.
@@ -80,7 +80,7 @@ impl Attempts {
 
 impl CloneHistory {
     pub(super) fn ensure_promising(&self, now: Circumstances, size_field: &str) -> Result<(), Futile> {
-        let mut attempts = self.lock();
+        let mut attempts = self.0.lock();
         let Some(last) = attempts.last else { return Ok(()) };
         let futile = if attempts.lacked_room {
             Futile::NoRoom { mebibytes: last.room >> 20, size_field: size_field.to_owned() }
@@ -98,27 +98,23 @@ impl CloneHistory {
     }
 
     pub(super) fn note(&self, circumstances: Circumstances, outcome: &Result<(), CloneError>) {
-        let mut attempts = self.lock();
+        let mut attempts = self.0.lock();
         attempts.last = Some(circumstances);
         attempts.lacked_room = outcome.as_ref().is_err_and(CloneError::lacks_space);
         attempts.wasted += u32::from(outcome.is_ok());
     }
 
     pub(super) fn note_backup(&self) {
-        self.lock().has_tried_backup = true;
+        self.0.lock().has_tried_backup = true;
     }
 
     pub(super) fn has_tried_backup(&self) -> bool {
-        self.lock().has_tried_backup
+        self.0.lock().has_tried_backup
     }
 
     /// Call this while the member receives the leader's WAL.
     pub(crate) fn note_stream(&self) {
-        *self.lock() = Attempts::default();
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Attempts> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock() = Attempts::default();
     }
 }
 

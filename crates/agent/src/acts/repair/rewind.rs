@@ -11,7 +11,6 @@
 //! Before `pg_rewind` runs, the agent sets `rewinding` in the promise, so that PostgreSQL never starts on
 //! half-rewound data (§4 step 10).
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -79,7 +78,7 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
             promise.rewinding = false;
         })
         .await?;
-    *context.memory.upstream_after_rewind.lock().unwrap_or_else(PoisonError::into_inner) = Some(from.clone());
+    *context.memory.upstream_after_rewind.lock() = Some(from.clone());
     Ok(())
 }
 

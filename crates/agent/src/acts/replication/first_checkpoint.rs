@@ -4,10 +4,10 @@
 //! The new primary has as many dirty pages as the old one had, so the checkpoint is paced. It runs at full speed
 //! only if commits wait for a member that must rewind first.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use ha::{Instant, Names, Postgres, Record, View};
+use parking_lot::Mutex;
 use postgres::Layout;
 use postgres::command::stall::Sample;
 use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, pace_first_checkpoint};
@@ -34,7 +34,7 @@ struct CheckpointState {
 impl FirstCheckpoint {
     pub(crate) fn observe(&self, record: &Record) {
         // Until the epoch is committed, clients may be waiting for a rewind.
-        self.lock().is_paced = record.fence_xid.is_some();
+        self.0.lock().is_paced = record.fence_xid.is_some();
     }
 
     pub(crate) fn hurry_for_repairs(&self, record: &Record, view: &View, now: Instant) {
@@ -45,7 +45,7 @@ impl FirstCheckpoint {
                 && said.streams_from.is_none()
                 && said.timeline.is_some_and(|timeline| timeline < record.timeline)
         });
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         state.peer_stranded_since =
             (is_stranded && commits_wait(view)).then(|| state.peer_stranded_since.unwrap_or(now));
         if state.peer_stranded_since.is_some_and(|since| now.since(since) >= REPAIR_SUSPECTED_AFTER) {
@@ -56,7 +56,7 @@ impl FirstCheckpoint {
     /// Call this after the gate has opened, because the checkpoint's fsyncs would slow the WAL flushes that the
     /// gate waits for. Call it earlier only if a member must rewind before the epoch can be committed (I12).
     pub(crate) fn start(&self, layout: &Layout) {
-        let mut state = self.lock();
+        let mut state = self.0.lock();
         if state.task.as_ref().is_some_and(|checkpoint| !checkpoint.is_finished()) {
             return;
         }
@@ -68,10 +68,6 @@ impl FirstCheckpoint {
                 Err(error) => tracing::warn!(%error, "the first checkpoint after the promotion has failed"),
             }
         }));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, CheckpointState> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -122,7 +118,7 @@ mod tests {
                 view.peers.insert(name, ha::Peer { heard_at: now, ..peer });
                 first.hurry_for_repairs(&record, &view, now);
             }
-            first.lock().hurry.is_cancelled()
+            first.0.lock().hurry.is_cancelled()
         };
         let needed = Names::Quorum { members: [fixtures::id(1).incarnation].into(), acks: 1 };
         assert!(hurries(&needed, false, 5));

@@ -1,11 +1,12 @@
 //! Keeps the teams' lines of `pg_hba.conf` in step with the catalogs, and ends the sessions of roles that have lost
 //! their access. Every member does this for its own server.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::databases::WantedObjects;
+use parking_lot::Mutex;
 use postgres::catalog::databases::AccessSurvey;
 use postgres::settings::TeamAccess;
 use postgres::settings::reload::reload;
@@ -33,23 +34,19 @@ pub(crate) struct KnownAccess {
 
 impl KnownAccess {
     pub(crate) fn teams(&self) -> TeamAccess {
-        self.lock().1.clone()
+        self.last.lock().1.clone()
     }
 
     /// Whether the last survey is from this run, and has found no team.
     pub(super) fn has_no_teams(&self, run: u64) -> bool {
-        let last = self.lock();
+        let last = self.last.lock();
         last.0 == Some(run) && !last.1.has_teams()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (Option<u64>, TeamAccess)> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 /// Call this before writing an open gate for a running server. If it fails, teams wait for [`update_access`].
 pub(crate) async fn survey_once_per_run(context: &Context) {
-    let is_known = context.access.lock().0 == Some(context.server.facts.get().run);
+    let is_known = context.access.last.lock().0 == Some(context.server.facts.get().run);
     if !is_known && let Err(error) = Box::pin(survey(context)).await {
         tracing::warn!(error = format!("{error:#}"), "it is not known yet which databases teams may enter");
     }
@@ -66,7 +63,7 @@ async fn survey(context: &Context) -> anyhow::Result<AccessSurvey> {
         Box::pin(refuse_former_logins(context, &mut survey)).await?;
     }
     let teams = survey.team_access();
-    let mut last = context.access.lock();
+    let mut last = context.access.last.lock();
     context.access.needs_reload.fetch_or(last.1 != teams, Ordering::Relaxed);
     *last = (Some(run), teams);
     Ok(survey)
@@ -96,7 +93,7 @@ async fn refuse_former_logins(context: &Context, survey: &mut AccessSurvey) -> a
 /// resources.
 async fn list_for_shadow(context: &Context) -> Option<Arc<WantedObjects>> {
     let digest = context.cluster_config.get().databases?;
-    let lock = || context.access.list.lock().unwrap_or_else(PoisonError::into_inner);
+    let lock = || context.access.list.lock();
     let is_current = lock().as_ref().is_some_and(|(known, _)| *known == digest);
     if !is_current {
         match read_wanted(&context.calls, &context.config.namespace, &context.config.cluster).await {

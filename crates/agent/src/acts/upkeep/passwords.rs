@@ -3,7 +3,6 @@
 //! `postgres::catalog::passwords` explains how the two kinds of change are distinguished. The agent opens the
 //! gate before it applies the Secrets, so that clients need not wait. Messages must never contain a password.
 
-use std::sync::PoisonError;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -38,7 +37,7 @@ pub(crate) async fn apply_secrets(context: &Context) -> anyhow::Result<()> {
     }
     let differ = describe_password_differences(context, &session).await?;
     context.findings.update(|findings| findings.passwords_differ = differ);
-    *context.memory.compared_secrets.lock().unwrap_or_else(PoisonError::into_inner) = Some((run, secrets));
+    *context.memory.compared_secrets.lock() = Some((run, secrets));
     Ok(())
 }
 

@@ -1,11 +1,11 @@
 //! The leader's state for one backup repository, during one epoch.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use api::{Repository, RepositoryStatus};
 use jiff::Timestamp;
+use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::{Notify, watch};
 
 /// The longest error text that the CRD's schema allows in a repository's status.
@@ -72,6 +72,6 @@ impl Destination {
     }
 
     pub(crate) fn state(&self) -> MutexGuard<'_, DestinationState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

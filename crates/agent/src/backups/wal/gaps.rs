@@ -19,8 +19,7 @@ use crate::backups::archive_state::{Archiving, Gaps};
 
 /// Adds the gaps that an earlier agent process has stored on this volume.
 pub(crate) async fn load(archiving: &Archiving) {
-    let file = archiving.gaps_file();
-    match file.read().await.map_err(anyhow::Error::new) {
+    match archiving.gaps_file.read().await.map_err(anyhow::Error::new) {
         Ok(stored) => {
             for (repository, gap) in stored.unwrap_or_default() {
                 merge_gap(&mut archiving.gaps(), &repository, gap);
@@ -144,8 +143,8 @@ fn merge_gap(gaps: &mut Gaps, repository: &str, gap: ArchiveGap) -> bool {
 /// Writes the gaps to the volume, and returns whether that succeeded. A failure is only logged. The agent
 /// records a gap before it drops unarchived WAL to free space, and a full volume must not prevent that drop.
 async fn store(archiving: &Archiving) -> bool {
-    let (file, gaps) = (archiving.gaps_file(), archiving.gaps().clone());
-    if let Err(error) = file.write(gaps).await.map_err(anyhow::Error::new) {
+    let gaps = archiving.gaps().clone();
+    if let Err(error) = archiving.gaps_file.write(gaps).await.map_err(anyhow::Error::new) {
         tracing::warn!(error = format!("{error:#}"), "cannot store the gaps of the archive");
         return false;
     }

@@ -447,7 +447,7 @@ impl<'a> Pusher<'a> {
             self.reported = Some(Instant::now());
             if let Some((segment, until)) = state.last_segment.clone().zip(state.archived_until) {
                 let end = WindowEnd { segment, until };
-                self.context.archiving.window_ends().insert(self.destination.name().to_owned(), end);
+                self.context.archiving.window_ends.lock().insert(self.destination.name().to_owned(), end);
             }
         }
     }

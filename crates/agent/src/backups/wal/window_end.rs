@@ -15,11 +15,10 @@ use crate::peers::WindowEnd;
 
 /// Adds the ends that an earlier agent process has stored on this volume.
 pub(crate) async fn load(archiving: &Archiving) {
-    let file = archiving.window_ends_file();
-    match file.read().await.map_err(anyhow::Error::new) {
+    match archiving.window_ends_file.read().await.map_err(anyhow::Error::new) {
         Ok(stored) => {
             for (repository, end) in stored.unwrap_or_default() {
-                archiving.window_ends().entry(repository).or_insert(end);
+                archiving.window_ends.lock().entry(repository).or_insert(end);
             }
         }
         Err(error) => {
@@ -33,12 +32,12 @@ pub(crate) async fn keep_stored(archiving: &Archiving) {
     let mut stored = std::collections::BTreeMap::new();
     loop {
         tokio::time::sleep(Duration::from_secs(1)).await;
-        let (file, ends) = (archiving.window_ends_file(), archiving.window_ends().clone());
+        let ends = archiving.window_ends.lock().clone();
         if ends == stored {
             continue;
         }
         stored.clone_from(&ends);
-        if let Err(error) = file.write(ends).await.map_err(anyhow::Error::new) {
+        if let Err(error) = archiving.window_ends_file.write(ends).await.map_err(anyhow::Error::new) {
             tracing::warn!(error = format!("{error:#}"), "cannot store the end of the restorable window");
         }
     }
@@ -46,7 +45,7 @@ pub(crate) async fn keep_stored(archiving: &Archiving) {
 
 /// Reports the known end again, if it still holds. `last` is the last archived segment of the leader's history.
 pub(super) fn adopt(archiving: &Archiving, destination: &Destination, wal: &OwnWal, last: Option<u64>) {
-    let Some(end) = archiving.window_ends().get(destination.name()).cloned() else { return };
+    let Some(end) = archiving.window_ends.lock().get(destination.name()).cloned() else { return };
     if !is_archived(&end, wal, last) || gaps::open_gap(archiving, destination).is_some() {
         return;
     }

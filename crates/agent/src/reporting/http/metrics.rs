@@ -3,11 +3,12 @@
 //! Each label has only a few possible values. The only values that users choose are the names of their
 //! backup repositories, pools and logical slots.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::{BackupStatus, LogicalSlotStatus};
 use ha::{Gate, Lsn, MemberName, Postgres, RecordView, View};
 use jiff::Timestamp;
+use parking_lot::Mutex;
 use postgres::files::volume::VolumeSpace;
 use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
@@ -263,7 +264,7 @@ impl AgentMetrics {
         let BackupGauges { finished, duration, size, archived, lag, shown } = &self.backup;
         let repositories = backups.map_or_default(|status| &status.repositories[..]);
         let names = || repositories.iter().map(|repository| &repository.name);
-        let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = shown.lock();
         if !names().eq(&*shown) {
             [finished, duration, size, archived, lag].into_iter().for_each(Family::clear);
             *shown = names().cloned().collect();
@@ -290,7 +291,7 @@ impl AgentMetrics {
     pub fn observe_logical_slots(&self, slots: &[LogicalSlotStatus]) {
         let SlotGauges { active, retained, ready, lost, shown } = &self.slots;
         let current: Vec<_> = slots.iter().map(SlotLabels::of).collect();
-        let mut shown = shown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = shown.lock();
         if *shown != current {
             [active, retained, ready, lost].into_iter().for_each(Family::clear);
             *shown = current;
@@ -327,7 +328,7 @@ impl AgentMetrics {
     }
 
     pub fn observe_awaited_members(&self, members: &[MemberName]) {
-        let mut shown = self.shown_awaited.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut shown = self.shown_awaited.lock();
         if *shown != members {
             self.awaited.clear();
             for member in members {

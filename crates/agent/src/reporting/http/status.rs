@@ -1,11 +1,12 @@
 //! Keeps the driver's latest *view* of the cluster and its recent decisions, for `/status` and `/readyz`.
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use api::agent_status::{AgentDecision, AgentStatus};
 use ha::{Decision, Instant, Reason, View};
+use parking_lot::Mutex;
 use serde_json::{Value, json};
 
 use super::findings::Findings;
@@ -56,10 +57,6 @@ pub struct StatusHandle {
 }
 
 impl StatusHandle {
-    fn lock(&self) -> MutexGuard<'_, ShownState> {
-        self.shown.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// The driver calls this in every iteration of its loop.
     pub fn publish(&self, view: &View, decision: &Decision) {
         self.metrics.observe(view);
@@ -68,7 +65,7 @@ impl StatusHandle {
         let actions = serde_json::to_value(&decision.actions).unwrap_or_default();
         let because = decision.because.clone();
         let now = jiff::Timestamp::now();
-        let mut shown = self.lock();
+        let mut shown = self.shown.lock();
         shown.streaming.observe(&view, known_record(&view), clock::now());
         shown.first_join.observe(&view, known_record(&view), clock::now());
         shown.view = Some((clock::now(), view));
@@ -94,46 +91,46 @@ impl StatusHandle {
 
     /// Sets whether replay waits for a query. The next [`Self::publish`] takes that into account.
     pub fn set_replay_blocked(&self, is_blocked: bool) {
-        self.lock().streaming.is_replay_blocked = is_blocked;
+        self.shown.lock().streaming.is_replay_blocked = is_blocked;
     }
 
     /// A roll-out must not go on before the collations of its image have passed.
     pub fn set_image_unchecked(&self, is_unchecked: bool) {
-        self.lock().is_image_unchecked = is_unchecked;
+        self.shown.lock().is_image_unchecked = is_unchecked;
     }
 
     pub fn set_derived_parameters(&self, derived: BTreeMap<String, String>) {
-        self.lock().derived_parameters = derived;
+        self.shown.lock().derived_parameters = derived;
     }
 
     pub fn set_findings(&self, findings: &Findings) {
         self.metrics.observe_findings(findings);
-        self.lock().findings.clone_from(findings);
+        self.shown.lock().findings.clone_from(findings);
     }
 
     /// Sets the metrics from the user's queries, in the text format.
     pub(crate) fn set_user_metrics(&self, text: Arc<str>) {
-        self.lock().user_metrics = text;
+        self.shown.lock().user_metrics = text;
     }
 
     pub(super) fn user_metrics(&self) -> Arc<str> {
-        Arc::clone(&self.lock().user_metrics)
+        Arc::clone(&self.shown.lock().user_metrics)
     }
 
     /// Sets the progress of a long action, such as `cloning: 3.2 of 41 GiB`.
     pub fn set_progress(&self, progress: Option<String>) {
-        self.lock().progress = progress;
+        self.shown.lock().progress = progress;
     }
 
     /// Shows the problem that this member reports for the cluster's status.
     pub fn set_problem(&self, notes: &MemberNotes) {
-        self.lock().problem = notes.problem.clone().zip(notes.problem_code);
+        self.shown.lock().problem = notes.problem.clone().zip(notes.problem_code);
     }
 
     /// Records whether the API server rejects this pod's token, as it does once the pod is deleted (K11).
     pub fn identity_refused(&self, refused: bool) {
         self.metrics.identity_refused(refused);
-        self.lock().identity_refused = refused;
+        self.shown.lock().identity_refused = refused;
     }
 
     pub fn metrics(&self) -> &AgentMetrics {
@@ -143,7 +140,7 @@ impl StatusHandle {
     /// The answer to the kubelet's readiness probe (K7).
     pub fn readiness(&self) -> Readiness {
         let (view, stream_is_missing) = {
-            let shown = self.lock();
+            let shown = self.shown.lock();
             (shown.view.clone(), shown.streaming.is_missing(clock::now()))
         };
         match view {
@@ -152,10 +149,10 @@ impl StatusHandle {
                 Readiness::NotReady { why: "the agent's main loop hangs".to_owned() }
             }
             Some((_, view)) => match readiness(&view, stream_is_missing) {
-                Readiness::Ready if self.lock().is_image_unchecked => {
+                Readiness::Ready if self.shown.lock().is_image_unchecked => {
                     Readiness::NotReady { why: "the new image's collations are not checked yet".to_owned() }
                 }
-                Readiness::Ready if self.lock().first_join.is_awaited() => Readiness::NotReady {
+                Readiness::Ready if self.shown.lock().first_join.is_awaited() => Readiness::NotReady {
                     why: "it streams, and is about to become a synchronous standby".to_owned(),
                 },
                 other => other,
@@ -165,13 +162,13 @@ impl StatusHandle {
 
     /// This pod's name, once the driver has published a view.
     pub fn pod(&self) -> Option<String> {
-        self.lock().view.as_ref().map(|(_, view)| view.member.name.0.clone())
+        self.shown.lock().view.as_ref().map(|(_, view)| view.member.name.0.clone())
     }
 
     /// The body of `/status`.
     pub fn document(&self) -> Value {
         let readiness = self.readiness();
-        let shown = self.lock();
+        let shown = self.shown.lock();
         let now = clock::now();
         let decision = |it: &ShownDecision| AgentDecision {
             first: it.first,

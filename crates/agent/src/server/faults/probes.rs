@@ -4,11 +4,12 @@ use std::fs::File;
 use std::io;
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::Path;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ha::volume::{PROBE_INTERVAL, ProbeHistory, ProbeOutcome};
 use ha::{Instant, Lsn, Postgres, VolumeView};
+use parking_lot::Mutex;
 use rustix::io::Errno;
 
 use crate::clock;
@@ -31,7 +32,7 @@ impl Probes {
             Postgres::Standby(standby) => standby.received,
             _ => None,
         };
-        let (history, known) = &mut *self.lock();
+        let (history, known) = &mut *self.0.lock();
         if flushed.is_some() && std::mem::replace(known, flushed) != flushed {
             history.note_wal_flush(now);
         }
@@ -39,11 +40,7 @@ impl Probes {
     }
 
     pub(crate) fn history(&self) -> ProbeHistory {
-        self.lock().0.clone()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, (ProbeHistory, Option<Lsn>)> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock().0.clone()
     }
 }
 
@@ -53,10 +50,10 @@ pub(super) fn start(server: Arc<LocalServer>) -> io::Result<()> {
         let mut last_fault = None;
         loop {
             let began = clock::now();
-            server.faults.probes.lock().0.begin_probe(began);
+            server.faults.probes.0.lock().0.begin_probe(began);
             let fault = write_block(&path, began).err().filter(is_fault);
             let outcome = if fault.is_some() { ProbeOutcome::IoError } else { ProbeOutcome::Answered };
-            server.faults.probes.lock().0.end_probe(outcome, clock::now());
+            server.faults.probes.0.lock().0.end_probe(outcome, clock::now());
             let fault = fault.map(|error| error.to_string());
             if let Some(error) = fault.as_ref().filter(|_| fault != last_fault) {
                 tracing::warn!(error, path = %path.display(), "the volume refuses a write");

@@ -1,10 +1,11 @@
 //! Notices when a standby cannot read WAL that it has flushed, and stores where that WAL truly ends.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{bail, ensure};
 use ha::{Lsn, Position};
+use parking_lot::Mutex;
 use postgres::Session;
 use postgres::command::waldump::WalReader;
 use postgres::failover::seal::received_and_replayed;
@@ -45,7 +46,7 @@ impl Positions {
 
 impl WalWatch {
     pub(crate) fn observe(&self, run: u64, seen: &ObservedStandby) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         if std::mem::replace(&mut known.run, run) != run {
             known.reached = known.reached.max(known.received);
         }
@@ -56,19 +57,15 @@ impl WalWatch {
 
     /// Call this when the log is replaced or cut.
     pub(crate) fn forget(&self) {
-        *self.lock() = Positions::default();
+        *self.0.lock() = Positions::default();
     }
 
     pub(crate) fn is_suspect(&self) -> bool {
-        self.lock().is_suspect
+        self.0.lock().is_suspect
     }
 
     fn get(&self) -> Positions {
-        *self.lock()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Positions> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        *self.0.lock()
     }
 }
 
@@ -83,7 +80,7 @@ pub(super) async fn watch_replay(server: Arc<LocalServer>) {
         match examine_off_thread(server.clone(), at, flushed).await {
             Ok(WalAt::Damage { .. }) if unreplayed(&server).is_some_and(|(now, _)| now == at) => {
                 tracing::warn!(%at, %flushed, "replay stands at a WAL record that cannot be read");
-                server.faults.wal.lock().is_suspect = true;
+                server.faults.wal.0.lock().is_suspect = true;
                 server.facts.update(|facts| facts.end = None);
             }
             Ok(_) => {}
@@ -140,7 +137,7 @@ pub(crate) async fn verify_end(
             }
         }
     }
-    let mut known = server.faults.wal.lock();
+    let mut known = server.faults.wal.0.lock();
     (known.reached, known.is_suspect) = (known.reached.max(Some(end)), false);
     Ok(())
 }

@@ -1,9 +1,9 @@
 //! Caches the state of a stopped PostgreSQL until its files change.
 
 use std::os::unix::fs::MetadataExt;
-use std::sync::{Mutex, PoisonError};
 
 use ha::{Bootstrap, Postgres};
+use parking_lot::Mutex;
 use postgres::Layout;
 
 #[derive(Debug, Default)]
@@ -11,12 +11,12 @@ pub(crate) struct StoppedServerCache(Mutex<Option<(DataDirectoryStamp, Postgres)
 
 impl StoppedServerCache {
     pub(crate) fn known(&self, files: &DataDirectoryStamp) -> Option<Postgres> {
-        let known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let known = self.0.lock();
         known.as_ref().filter(|(of, _)| of == files).map(|(_, postgres)| postgres.clone())
     }
 
     pub(crate) fn keep(&self, files: DataDirectoryStamp, postgres: Postgres) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Some((files, postgres));
+        *self.0.lock() = Some((files, postgres));
     }
 }
 

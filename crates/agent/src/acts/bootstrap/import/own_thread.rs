@@ -1,11 +1,12 @@
 //! Polls a future on a thread of its own, with the timers and sockets of the caller's runtime.
 
 use std::future::poll_fn;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use anyhow::Context as _;
 use futures::future::BoxFuture;
+use parking_lot::Mutex;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
@@ -19,7 +20,7 @@ pub(super) async fn run<T: Send + 'static>(work: BoxFuture<'static, T>) -> anyho
     let _owner = WorkOwner(Arc::clone(&work));
     let (runtime, (mut sender, result)) = (Handle::current(), oneshot::channel());
     let polling = poll_fn(move |task| {
-        let mut work = work.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut work = work.lock();
         work.as_mut().map_or(Poll::Pending, |work| work.as_mut().poll(task))
     });
     let until_unwanted = async move {
@@ -38,7 +39,7 @@ struct WorkOwner<T>(Arc<Mutex<Option<BoxFuture<'static, T>>>>);
 
 impl<T> Drop for WorkOwner<T> {
     fn drop(&mut self) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.0.lock() = None;
     }
 }
 

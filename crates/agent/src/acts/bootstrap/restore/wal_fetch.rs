@@ -5,11 +5,11 @@
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::Context as _;
 use ha::Lsn;
+use parking_lot::Mutex;
 use postgres::wal::SegmentSize;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::UnixListener;
@@ -80,12 +80,12 @@ impl<'a> WalFetcher<'a> {
     }
 
     pub(super) fn unreadable(&self) -> Option<UnreadableFile> {
-        self.unreadable.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.unreadable.lock().clone()
     }
 
     /// The segment that the archive lacked when it was last asked for one that it does not have.
     pub(super) fn missing(&self) -> Option<String> {
-        self.missing.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.missing.lock().clone()
     }
 
     /// Answers requests until the socket fails.
@@ -124,13 +124,13 @@ impl<'a> WalFetcher<'a> {
             Ok(true) => self.note_progress(file),
             Ok(false) => {
                 if self.size.parse_file_name(file).is_some() {
-                    *self.missing.lock().unwrap_or_else(PoisonError::into_inner) = Some(file.to_owned());
+                    *self.missing.lock() = Some(file.to_owned());
                 }
                 return false;
             }
             Err(error) => {
                 let unreadable = UnreadableFile { name: file.to_owned(), error: format!("{error:#}") };
-                *self.unreadable.lock().unwrap_or_else(PoisonError::into_inner) = Some(unreadable);
+                *self.unreadable.lock() = Some(unreadable);
                 return false;
             }
         }
