@@ -156,7 +156,6 @@ impl LocalMember {
             .env("CLUSTER_NAME", CLUSTER)
             .env("CLUSTER_UID", CLUSTER_UID)
             .env("MATRIARCH_VOLUME", self.layout.volume())
-            .env("MATRIARCH_PGDATA", self.layout.data())
             .env("MATRIARCH_TLS_DIR", self.tls())
             .env("MATRIARCH_SOCKET_DIR", self.layout.socket_directory())
             .env("MATRIARCH_PG_BIN", binaries)

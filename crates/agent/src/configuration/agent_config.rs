@@ -93,9 +93,6 @@ pub struct Directories {
     /// The data volume.
     #[arg(long, env = "MATRIARCH_VOLUME", default_value = paths::VOLUME)]
     pub volume: PathBuf,
-    /// PostgreSQL's data directory. The variable PGDATA is ignored, because stock images set their own value.
-    #[arg(long, env = "MATRIARCH_PGDATA", default_value = paths::PGDATA)]
-    pub pgdata: PathBuf,
     /// The memory volume for certificates and keys.
     #[arg(long, env = "MATRIARCH_TLS_DIR", default_value = paths::TLS)]
     pub tls: PathBuf,
