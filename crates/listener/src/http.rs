@@ -2,17 +2,15 @@
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{ConnectInfo, Request};
 use axum::response::Response;
-use bytes::Bytes;
-use hyper::body::{Frame, Incoming, SizeHint};
+use http_body_util::BodyExt;
+use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
@@ -57,8 +55,13 @@ async fn serve_connection(
         let mut request: Request = request.map(Body::new);
         request.extensions_mut().insert(ConnectInfo(from));
         let response = router.clone().oneshot(request);
+        // The body owns this closure, so the connection stays busy until the whole body is sent.
+        let keep_busy = move |error: axum::Error| {
+            let _ = &busy;
+            error
+        };
         async move {
-            response.await.map(|response: Response| response.map(|body| ResponseBody { body, _busy: busy }))
+            response.await.map(|response: Response| response.map(|body| BodyExt::map_err(body, keep_busy)))
         }
     });
     let mut server = http1::Builder::new();
@@ -84,32 +87,6 @@ struct BusyConnection {
 impl Drop for BusyConnection {
     fn drop(&mut self) {
         self.slot.move_to(&self.idle);
-    }
-}
-
-/// Keeps the connection busy until the whole body is sent.
-struct ResponseBody {
-    body: Body,
-    _busy: BusyConnection,
-}
-
-impl hyper::body::Body for ResponseBody {
-    type Data = Bytes;
-    type Error = axum::Error;
-
-    fn poll_frame(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-    ) -> Poll<Option<Result<Frame<Bytes>, axum::Error>>> {
-        Pin::new(&mut self.body).poll_frame(context)
-    }
-
-    fn is_end_stream(&self) -> bool {
-        self.body.is_end_stream()
-    }
-
-    fn size_hint(&self) -> SizeHint {
-        self.body.size_hint()
     }
 }
 
