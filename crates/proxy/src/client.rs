@@ -17,7 +17,7 @@ use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::agents::{Activity, Route, Target};
-use crate::limits::SessionSlot;
+use crate::metrics::GaugeGuard;
 use crate::process::Proxy;
 use crate::relay::{Relay, Source};
 use crate::server::{Backoff, Credentials, LoggedIn, LoginError};
@@ -49,7 +49,7 @@ enum Outcome {
 }
 
 struct Admission {
-    slot: SessionSlot,
+    slot: GaugeGuard,
     credentials: Credentials,
     source: Source,
     login: Login,
@@ -61,7 +61,7 @@ async fn receive(
     route: Route,
     socket: TcpStream,
     address: IpAddr,
-) -> Option<(Box<Relay>, SessionSlot)> {
+) -> Option<(Box<Relay>, GaugeGuard)> {
     let slot = proxy.limits.begin_login();
     let mut connection = Connection::new(route, address, proxy.flags.login_timeout);
     let outcome = tokio::select! {
@@ -211,7 +211,7 @@ fn begin_session(
     proxy: &Rc<Proxy>,
     connection: &mut Connection,
     Admission { slot, credentials, source, login, notices }: Admission,
-) -> Result<(Box<Relay>, SessionSlot), Refusal> {
+) -> Result<(Box<Relay>, GaugeGuard), Refusal> {
     let (route, startup) = (credentials.route, &credentials.startup);
     let primary =
         proxy.agents.direct(route, login.run, || Activity::Quiet).ok_or(Refusal::NoPrimary(None))?;

@@ -5,7 +5,7 @@ use prometheus_client::metrics::gauge::Gauge;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::Flags;
-use crate::metrics::Metrics;
+use crate::metrics::{GaugeGuard, Metrics};
 
 /// Files for the listeners, the subscriptions and HTTP.
 const RESERVED_FILES: usize = 128;
@@ -18,9 +18,6 @@ pub(crate) struct Limits {
     sessions: Gauge,
     pub(crate) max_sessions: usize,
 }
-
-/// Counts as a session until it is dropped.
-pub(crate) struct SessionSlot(Gauge);
 
 impl Limits {
     /// Raises the limit of open files, and lowers the limits of `flags` if that is not enough for them.
@@ -60,19 +57,12 @@ impl Limits {
         self.sessions() >= self.max_sessions
     }
 
-    pub(crate) fn admit(&self, login: &ConnectionSlot) -> Option<SessionSlot> {
+    pub(crate) fn admit(&self, login: &ConnectionSlot) -> Option<GaugeGuard> {
         if self.is_full() {
             return None;
         }
         login.move_to(&self.admitted);
-        self.sessions.inc();
-        Some(SessionSlot(self.sessions.clone()))
-    }
-}
-
-impl Drop for SessionSlot {
-    fn drop(&mut self) {
-        self.0.dec();
+        Some(GaugeGuard::new(&self.sessions))
     }
 }
 

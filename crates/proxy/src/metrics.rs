@@ -10,6 +10,22 @@ use telemetry::metrics::MetricsRegistry;
 pub(crate) type Counters = Family<[(&'static str, &'static str); 1], Counter>;
 pub(crate) type Gauges = Family<[(&'static str, &'static str); 1], Gauge>;
 
+/// Counts as one in a gauge until it is dropped.
+pub(crate) struct GaugeGuard(Gauge);
+
+impl GaugeGuard {
+    pub(crate) fn new(gauge: &Gauge) -> Self {
+        gauge.inc();
+        Self(gauge.clone())
+    }
+}
+
+impl Drop for GaugeGuard {
+    fn drop(&mut self) {
+        self.0.dec();
+    }
+}
+
 #[derive(Clone)]
 pub(crate) struct Metrics {
     pub(crate) sessions: Gauge,

@@ -25,7 +25,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::Flags;
 use crate::agents::Route;
-use crate::metrics::Metrics;
+use crate::metrics::{GaugeGuard, Metrics};
 use crate::process::Proxy;
 use crate::server::{Connection, ConnectionLimit, Credentials, LoggedIn};
 pub(crate) use password::PasswordCheck;
@@ -81,22 +81,6 @@ struct Claim {
     needs_new: bool,
 }
 
-/// Counts as a waiting session until it is dropped.
-struct Waiting<'a>(&'a Gauge);
-
-impl<'a> Waiting<'a> {
-    fn new(gauge: &'a Gauge) -> Self {
-        gauge.inc();
-        Self(gauge)
-    }
-}
-
-impl Drop for Waiting<'_> {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
-}
-
 impl Pools {
     pub(crate) fn new(size: usize, flags: &Flags, metrics: &Metrics) -> Self {
         let (max_pinned, max_age) = (flags.max_pinned.into(), flags.max_age);
@@ -144,7 +128,7 @@ impl Pool {
     }
 
     pub(crate) async fn permit(&self) -> Option<OwnedSemaphorePermit> {
-        let _waiting = Waiting::new(&self.waiting);
+        let _waiting = GaugeGuard::new(&self.waiting);
         Arc::clone(&self.permits).acquire_owned().await.ok()
     }
 
@@ -167,7 +151,7 @@ impl Pool {
         needs_new: bool,
     ) -> Result<LoggedIn, String> {
         let permit = self.permit().await;
-        let _waiting = Waiting::new(&self.waiting);
+        let _waiting = GaugeGuard::new(&self.waiting);
         let line_up = async |needs_new| {
             self.line_up(&proxy, run, &credentials, needs_new).await.map_err(|ended| ended.to_string())?
         };
