@@ -8,14 +8,7 @@
 use std::time::Duration;
 
 use ha::Instant;
-use rustix::time::{ClockId, clock_gettime};
-
-pub fn now() -> Instant {
-    let time = clock_gettime(ClockId::Boottime);
-    let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
-    let nanos = u64::try_from(time.tv_nsec).unwrap_or(0);
-    Instant(seconds.saturating_mul(1_000_000_000).saturating_add(nanos))
-}
+pub use kubernetes::clock::boottime as now;
 
 /// The time left until `then`, or zero if `then` has passed.
 pub fn until(then: Instant) -> Duration {

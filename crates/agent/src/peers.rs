@@ -28,7 +28,7 @@ use ha::{Announcement, Boot, MemberName, Peer};
 use parking_lot::Mutex;
 use postgres::upgrade::ArchiveDigest;
 use tokio::sync::{Notify, watch};
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 pub use catalog_archive::ArchiveOffer;
 pub use notes::{MemberNotes, WindowEnd};
@@ -71,7 +71,7 @@ struct Shared {
     newest_record: RecordAnswer,
     archive: watch::Sender<Option<ArchiveOffer>>,
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
-    outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortHandle)>>,
+    outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortOnDropHandle<()>)>>,
     changed: Notify,
 }
 
@@ -117,18 +117,12 @@ impl Channel {
     pub fn set_peers(&self, mut peers: BTreeMap<MemberName, IpAddr>) {
         peers.remove(&self.shared.options.member);
         let mut outgoing_tasks = self.shared.outgoing_tasks.lock();
-        outgoing_tasks.retain(|name, (address, task)| {
-            let kept = peers.get(name) == Some(address);
-            if !kept {
-                task.abort();
-            }
-            kept
-        });
+        outgoing_tasks.retain(|name, (address, _)| peers.get(name) == Some(address));
         for (name, address) in &peers {
             if !outgoing_tasks.contains_key(name) {
                 let task =
                     tokio::spawn(outgoing::announce_to(name.clone(), *address, Arc::clone(&self.shared)));
-                outgoing_tasks.insert(name.clone(), (*address, task.abort_handle()));
+                outgoing_tasks.insert(name.clone(), (*address, AbortOnDropHandle::new(task)));
             }
         }
         self.shared.table.lock().forget_former_peers(&peers, crate::clock::now());

@@ -31,11 +31,11 @@ use wire::proxy::{Phase, Run};
 use crate::clock;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::ClusterConfigWatch;
+use crate::protocol_state::reader::known_record;
 use crate::reporting::findings::SharedFindings;
 use crate::server::local_server::LocalServer;
 use heard::HeardProxies;
 use major_upgrade::UpgradeBoundary;
-pub(crate) use role::newest_record;
 use role::{Role, ServerState, Term};
 
 /// Cheap to clone.
@@ -99,7 +99,7 @@ impl Proxies {
             role.readers =
                 readers.map(|all| all.into_iter().flat_map(|it| it.addresses).map(at_port).collect());
             (role.term, role.routed) = (Term::of(view), routed);
-            if let Some(record) = role::newest_record(view) {
+            if let Some(record) = known_record(view) {
                 role.lineage.is_asynchronous = record.lease_millis.is_some();
                 role.lineage.forced_in = record.last_break();
                 role.upgrade = UpgradeBoundary::of(record);

@@ -180,7 +180,7 @@ impl RoutePublisher {
 
     /// The UIDs of the proxies to which their Services lead, as far as this member has written them.
     pub(crate) fn routed_proxies(&self) -> Vec<String> {
-        let all = self.proxies.iter().flat_map(ProxySlice::written).map(|proxy| proxy.uid.clone());
+        let all = self.proxies.iter().flat_map(|it| it.slice.written()).map(|proxy| proxy.uid.clone());
         all.collect::<std::collections::BTreeSet<_>>().into_iter().collect()
     }
 
@@ -361,7 +361,7 @@ impl RoutePublisher {
                 tracing::info!(%epoch, "pgwrite points here");
             }
             CompletedCall::ProxySlice(index, epoch, written) => {
-                self.proxies[index].set_written(epoch, written, now);
+                self.proxies[index].slice.set_written(epoch, written, now);
             }
             CompletedCall::ReadSlice(epoch, readers) => self.readers.set_written(epoch, readers, now),
             CompletedCall::Label { epoch, pod, uid, role } if self.written.epoch == epoch => {

@@ -127,7 +127,7 @@ impl Driver {
             Ok(SwapOutcome::Won { token, written }) => {
                 let epoch = self.context.record.get().record().map(|before| before.epoch);
                 if epoch != Some(token.epoch()) {
-                    self.reporter.count_won_election();
+                    self.reporter.status.metrics().count_won_election();
                 }
                 self.log.wrote(written.snapshot.record());
                 self.memory.wrote(written.snapshot.record());

@@ -3,13 +3,14 @@
 use std::time::Duration;
 
 use api::MemberSettings;
-use ha::{Instant, Postgres, RecordView, ServerActionKind, View, VolumeView};
+use ha::{Instant, Postgres, ServerActionKind, View, VolumeView};
 
 use super::Driver;
 use super::view::{self, LoopState};
 use crate::acts::act_slot::SlotAct;
 use crate::acts::site;
 use crate::acts::upkeep::Upkeep;
+use crate::protocol_state::reader::known_record;
 
 impl Driver {
     pub(super) fn observe(&mut self, wanted: &MemberSettings, now: Instant) -> View {
@@ -82,9 +83,5 @@ impl Driver {
 
 /// Whether the newest known record names this member as leader. `None` if no leader is known.
 fn leads(view: &View) -> Option<bool> {
-    let record = match &view.record {
-        RecordView::Known { record, .. } => Some(record.as_ref()),
-        _ => view.promise.last_record.as_ref(),
-    };
-    record.filter(|record| record.leader.is_some()).map(|record| record.names(&view.member))
+    known_record(view).filter(|record| record.leader.is_some()).map(|record| record.names(&view.member))
 }

@@ -12,6 +12,7 @@ use crate::acts::bootstrap::import;
 use crate::acts::shadow;
 use crate::acts::site;
 use crate::peers::MemberNotes;
+use crate::protocol_state::reader::known_record;
 use crate::reporting::http::Findings;
 use crate::reporting::member_problem::{Failing, explain_rejected_connections};
 use crate::reporting::reporter::Activity;
@@ -41,15 +42,13 @@ impl Driver {
             self.routes.routed_proxies(),
         );
         let findings = self.context.findings.get();
-        self.reporter.show_image_check(self.context.image_check.is_pending());
+        self.reporter.status.set_image_unchecked(self.context.image_check.is_pending());
         self.reporter.show_decision(view, decision, self.context.server.facts.get().replay);
-        self.reporter.show_member(
-            &findings,
-            self.context.act_progress.text(),
-            self.context.server.volume.space(),
-        );
+        self.reporter.status.set_findings(&findings);
+        self.reporter.status.set_progress(self.context.act_progress.text());
+        self.reporter.status.metrics().observe_volume(self.context.server.volume.space());
         let postmaster = &self.context.server.postmaster;
-        self.reporter.show_dropped_log_lines(postmaster.dropped_log_lines());
+        self.reporter.status.metrics().observe_dropped_log_lines(postmaster.dropped_log_lines());
         postmaster.set_terse_log(wanted.postgres.parameters.iter().any(|(name, value)| {
             name.eq_ignore_ascii_case("log_error_verbosity") && value.eq_ignore_ascii_case("terse")
         }));
@@ -64,7 +63,7 @@ impl Driver {
         self.routes.observe_leader(view, decision, now);
         let parameters = context.parameters.get();
         let in_use = parameters.accepted.as_ref().unwrap_or(&wanted.postgres);
-        self.reporter.show_derived_parameters(context.config.derived_parameters(&in_use.parameters));
+        self.reporter.status.set_derived_parameters(context.config.derived_parameters(&in_use.parameters));
         let has_good_parameters = parameters.proved.is_some();
         self.reporter.send_warnings(&wanted.cluster.uid, &announcement, has_good_parameters, findings);
         announcement
@@ -151,7 +150,7 @@ impl Driver {
             notes.databases = context.databases.report();
         }
         notes.roles_without_resource = context.databases.roles_without_resource();
-        if let Some((upgrade, record)) = wanted.upgrade.as_ref().zip(crate::proxies::newest_record(view)) {
+        if let Some((upgrade, record)) = wanted.upgrade.as_ref().zip(known_record(view)) {
             notes.upgrade = Some(Arc::new(context.upgrade.get().into_report(upgrade, record)));
             notes.problem =
                 notes.problem.map(|problem| image_change::remedy(view, wanted).unwrap_or(problem));

@@ -10,6 +10,7 @@ use kubernetes::pods::PodFacts;
 use postgres::server::checkpoint::CheckpointError;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::acts::context::Context;
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
@@ -34,14 +35,8 @@ pub(super) struct SwitchoverCheckpoints {
 
 #[derive(Debug)]
 struct CheckpointTask {
-    handle: JoinHandle<()>,
+    handle: AbortOnDropHandle<()>,
     hurry: CancellationToken,
-}
-
-impl Drop for CheckpointTask {
-    fn drop(&mut self) {
-        self.handle.abort();
-    }
 }
 
 impl SwitchoverCheckpoints {
@@ -96,7 +91,10 @@ impl SwitchoverCheckpoints {
             if !self.has_time(view, grace_period, now) {
                 hurry.cancel();
             }
-            self.task.get_or_insert_with(|| CheckpointTask { handle: checkpoints(hurry.clone()), hurry });
+            self.task.get_or_insert_with(|| CheckpointTask {
+                handle: AbortOnDropHandle::new(checkpoints(hurry.clone())),
+                hurry,
+            });
         }
     }
 

@@ -7,6 +7,7 @@ use ha::{Epoch, Gate, HistoryEntry, RecordView, Timeline, View};
 use wire::proxy::{Leader, Lineage, Phase, RoleEvent, Run, Server};
 
 use super::major_upgrade::UpgradeBoundary;
+use crate::protocol_state::reader::known_record;
 use crate::server::local_server::LocalServer;
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -46,18 +47,10 @@ pub(super) struct Term {
     pub(super) history: Vec<HistoryEntry>,
 }
 
-/// An agent that restarts without the API server knows only the record in its promise.
-pub(crate) fn newest_record(view: &View) -> Option<&ha::Record> {
-    match &view.record {
-        RecordView::Known { record, .. } => Some(record.as_ref()),
-        _ => view.promise.last_record.as_ref(),
-    }
-}
-
 impl Term {
     /// `None` unless the newest known record names this life as the leader.
     pub(super) fn of(view: &View) -> Option<Self> {
-        let record = newest_record(view)?;
+        let record = known_record(view)?;
         let leader = record.leader.as_ref()?;
         (leader.member() == view.member && leader.boot == view.boot).then(|| Self {
             epoch: record.epoch,

@@ -149,9 +149,7 @@ fn find_cause(decision: &Decision, now: Instant) -> (Instant, FailoverCode) {
         match reason {
             Reason::LeaderReleased => return (now, FailoverCode::PostgresEnded),
             Reason::LeaderSilent { millis } => {
-                let silence = Duration::from_millis(*millis).as_nanos();
-                let silence = u64::try_from(silence).unwrap_or(u64::MAX);
-                return (Instant(now.0.saturating_sub(silence)), FailoverCode::NotHeard);
+                return (now.before(Duration::from_millis(*millis)), FailoverCode::NotHeard);
             }
             _ => {}
         }

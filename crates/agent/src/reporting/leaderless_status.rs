@@ -140,20 +140,7 @@ pub(crate) async fn write_problems(
 
 /// Returns the agents' part of the status, with the members' problems replaced by `problems`.
 fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) -> PostgresClusterStatus {
-    let PostgresClusterStatus {
-        master,
-        epoch,
-        timeline,
-        mut members,
-        databases,
-        backup,
-        wal_switch,
-        proxies,
-        logical_slots,
-        upgrade_report,
-        last_failover,
-        ..
-    } = stored;
+    let mut members = stored.members;
     let misses_leader = problems.values().any(|it| it.problem_code == Some(ProblemCode::NotHeard));
     for member in &mut members {
         let problem = problems.remove(&member.name);
@@ -173,17 +160,17 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         members.push(member);
     }
     PostgresClusterStatus {
-        master,
-        epoch,
-        timeline,
+        master: stored.master,
+        epoch: stored.epoch,
+        timeline: stored.timeline,
         members,
-        databases,
-        backup,
-        wal_switch,
-        proxies,
-        logical_slots,
-        upgrade_report,
-        last_failover,
+        databases: stored.databases,
+        backup: stored.backup,
+        wal_switch: stored.wal_switch,
+        proxies: stored.proxies,
+        logical_slots: stored.logical_slots,
+        upgrade_report: stored.upgrade_report,
+        last_failover: stored.last_failover,
         ..PostgresClusterStatus::default()
     }
 }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use api::{BackupStatus, LogicalSlotStatus, MemberSettings};
 use ha::{Announcement, Decision, Instant, View};
-use postgres::files::volume::VolumeSpace;
 use postgres::replication::logical_slots::SlotInventory;
 
 use super::cluster_status::logical_slots::{self, ReportedSlots};
@@ -22,7 +21,7 @@ use crate::peers::MemberNotes;
 use crate::server::server_facts::ReplayState;
 
 pub(crate) struct Reporter {
-    status: StatusHandle,
+    pub(crate) status: StatusHandle,
     event_sender: EventSender,
     reported_events: ReportedEvents,
     problem: LastingProblem,
@@ -66,25 +65,6 @@ impl Reporter {
         self.status.set_replay_blocked(replay == ReplayState::Blocked);
         self.status.publish(view, decision);
         self.reported_events.log_changed_decision(decision);
-    }
-
-    pub(crate) fn show_image_check(&self, is_pending: bool) {
-        self.status.set_image_unchecked(is_pending);
-    }
-
-    pub(crate) fn show_derived_parameters(&self, derived: std::collections::BTreeMap<String, String>) {
-        self.status.set_derived_parameters(derived);
-    }
-
-    pub(crate) fn show_member(
-        &self,
-        findings: &Findings,
-        progress: Option<String>,
-        volume: Option<VolumeSpace>,
-    ) {
-        self.status.set_findings(findings);
-        self.status.set_progress(progress);
-        self.status.metrics().observe_volume(volume);
     }
 
     pub(crate) fn show_backups(&self, backups: Option<&BackupStatus>, archiving: &Archiving) {
@@ -179,14 +159,6 @@ impl Reporter {
             has_good_parameters,
         );
         events.report_findings(sender, cluster_uid, findings);
-    }
-
-    pub(crate) fn show_dropped_log_lines(&self, total: u64) {
-        self.status.metrics().observe_dropped_log_lines(total);
-    }
-
-    pub(crate) fn count_won_election(&self) {
-        self.status.metrics().count_won_election();
     }
 
     pub(crate) fn report_ended_act(&self, ended: &EndedAct, wanted: Option<&MemberSettings>) {

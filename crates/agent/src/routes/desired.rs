@@ -11,6 +11,7 @@ use kubernetes::labels::RoleLabel;
 use kubernetes::pods::PodFacts;
 
 use crate::peers::peer_presence::is_present;
+use crate::protocol_state::reader::known_record;
 use crate::reporting::http::readiness;
 
 #[derive(Debug, Clone)]
@@ -95,10 +96,7 @@ pub(crate) fn epoch_to_publish(view: &View) -> Option<Epoch> {
 }
 
 pub(crate) fn known_epoch(view: &View) -> Epoch {
-    match &view.record {
-        RecordView::Known { record, .. } => record.epoch,
-        _ => view.promise.last_record.as_ref().map_or(view.promise.last_epoch, |record| record.epoch),
-    }
+    known_record(view).map_or(view.promise.last_epoch, |record| record.epoch)
 }
 
 /// Returns the targets of `pgread`, sorted by name. They are the standbys that stream with a lag of at most

@@ -11,7 +11,7 @@ use k8s_openapi::api::core::v1::Pod;
 use kubernetes::pods::PodFacts;
 use kubernetes::watch::{Lookup, Watch, WatchClient};
 use tokio::sync::watch;
-use tokio::task::AbortHandle;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::configuration::object_changes::ObjectChanges;
 use crate::peers::Channel;
@@ -20,7 +20,7 @@ pub(crate) struct MemberPods {
     client: WatchClient,
     namespace: String,
     channel: Channel,
-    watched: BTreeMap<String, AbortHandle>,
+    watched: BTreeMap<String, AbortOnDropHandle<()>>,
     facts: watch::Sender<BTreeMap<String, PodFacts>>,
 }
 
@@ -40,13 +40,7 @@ impl MemberPods {
 
     pub(crate) fn watch_exactly(&mut self, pods: &BTreeSet<String>) {
         let before = self.watched.len();
-        self.watched.retain(|name, task| {
-            let kept = pods.contains(name);
-            if !kept {
-                task.abort();
-            }
-            kept
-        });
+        self.watched.retain(|name, _| pods.contains(name));
         let mut changed = self.watched.len() != before;
         for name in pods {
             if self.watched.contains_key(name) {
@@ -54,7 +48,7 @@ impl MemberPods {
             }
             let watch = Watch::<Pod>::named(self.client.clone(), &self.namespace, name);
             let task = tokio::spawn(follow_pod(watch, name.clone(), self.facts.clone()));
-            self.watched.insert(name.clone(), task.abort_handle());
+            self.watched.insert(name.clone(), AbortOnDropHandle::new(task));
             changed = true;
         }
         if changed {

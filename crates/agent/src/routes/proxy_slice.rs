@@ -4,15 +4,14 @@
 //! by trying the last known proxies.
 
 use ha::{Epoch, Instant};
-use kubernetes::endpoint_slices::{EndpointTarget, IpFamily, SliceRoute};
-use kubernetes::watch::WatchClient;
+use kubernetes::endpoint_slices::{EndpointTarget, IpFamily};
 
 use super::debounced_slice::DebouncedSlice;
 
 #[derive(Default)]
 pub(super) struct ProxySlice {
     pub(super) serving: Vec<EndpointTarget>,
-    slice: DebouncedSlice,
+    pub(super) slice: DebouncedSlice,
 }
 
 impl ProxySlice {
@@ -26,22 +25,10 @@ impl ProxySlice {
             .collect()
     }
 
-    pub(super) fn written(&self) -> &[EndpointTarget] {
-        self.slice.written()
-    }
-
-    pub(super) fn watch(&mut self, client: &WatchClient, route: &SliceRoute, families: &[IpFamily]) {
-        self.slice.watches.watch(client, &route.namespace, &route.service, families);
-    }
-
     /// Returns the proxies to write now, if any.
     pub(super) fn due(&mut self, epoch: Epoch, now: Instant) -> Option<Vec<EndpointTarget>> {
         let due = self.slice.due(epoch, self.serving.clone(), now);
         due.filter(|targets| !targets.is_empty())
-    }
-
-    pub(super) fn set_written(&mut self, epoch: Epoch, targets: Vec<EndpointTarget>, now: Instant) {
-        self.slice.set_written(epoch, targets, now);
     }
 }
 

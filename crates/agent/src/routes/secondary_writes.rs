@@ -113,14 +113,14 @@ impl RoutePublisher {
         now: Instant,
     ) -> Option<SecondaryWrite> {
         let route = routes.proxies[index].clone()?;
-        let slice = &mut self.proxies[index];
-        let families = slice.families(&routes.families);
-        slice.watch(&self.watches, &route, &families);
+        let proxies = &mut self.proxies[index];
+        let families = proxies.families(&routes.families);
+        proxies.slice.watches.watch(&self.watches, &route.namespace, &route.service, &families);
         Some(SecondaryWrite::Proxies {
             index,
             route: Box::new(route),
             families,
-            targets: slice.due(epoch, now)?,
+            targets: proxies.due(epoch, now)?,
         })
     }
 

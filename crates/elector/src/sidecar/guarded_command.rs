@@ -81,11 +81,6 @@ pub fn deadline_margin(ttl: Duration) -> Duration {
     (ttl / 50).clamp(Duration::from_millis(20), Duration::from_millis(200))
 }
 
-/// Subtracts `by` from `at`.
-pub fn earlier(at: Instant, by: Duration) -> Instant {
-    Instant(at.0.saturating_sub(u64::try_from(by.as_nanos()).unwrap_or(u64::MAX)))
-}
-
 /// The time limits of a command.
 #[derive(Debug, Clone, Copy)]
 pub struct CommandTimes {
@@ -109,7 +104,7 @@ pub async fn run_while(
     let margin = deadline_margin(times.ttl);
     // The time from SIGTERM to SIGKILL when the term runs out because the Lease was not renewed.
     let deadline_grace = (times.ttl / 5).min(times.grace);
-    let is_sigterm_due = |until| boottime() >= earlier(until, margin + deadline_grace);
+    let is_sigterm_due = |until: Instant| boottime() >= until.before(margin + deadline_grace);
     // Near the deadline, a new command would get SIGTERM at once. So wait for a renewal first.
     let mut until = loop {
         let Some(until) = lead.until() else { return Ok(None) };
@@ -118,7 +113,7 @@ pub async fn run_while(
         }
         let _ = tokio::time::timeout(until.since(boottime()), lead.changed()).await;
     };
-    let mut running = GuardedCommand::start(words, context, earlier(until, margin), deadline_grace).await?;
+    let mut running = GuardedCommand::start(words, context, until.before(margin), deadline_grace).await?;
     let mut stopped = false;
     loop {
         if !lead.holds() {
@@ -134,7 +129,7 @@ pub async fn run_while(
         stopped |= is_sigterm_due(until);
         if let Some(renewed) = lead.must_end_by() {
             until = renewed;
-            running.send(WatchdogMessage::Until(earlier(until, margin))).await;
+            running.send(WatchdogMessage::Until(until.before(margin))).await;
         }
     }
 }

@@ -4,6 +4,7 @@ use std::{convert::Infallible, process::ExitCode, sync::Arc};
 
 use anyhow::Context as _;
 use kubernetes::Calls;
+use kubernetes::endpoint_slices::EndpointTarget;
 use tokio::{net::TcpListener, task::JoinSet};
 
 use super::{
@@ -14,7 +15,7 @@ use super::{
     metrics::ElectorMetrics,
     options::Options,
     pod_label::{self, OwnPod},
-    service_pointer::{ServicePointer, own_target},
+    service_pointer::ServicePointer,
 };
 use crate::{Elector, Settings, elector::ElectorHandle};
 
@@ -143,11 +144,9 @@ fn service_pointer(options: &Options, namespace: &str, service: &str) -> anyhow:
     let pod = own_pod(options, namespace)?;
     let node = options.node_name.as_deref().context("needs the variable NODE_NAME")?;
     anyhow::ensure!(!options.pod_ip.is_empty(), "needs the variable POD_IP");
-    Ok(ServicePointer {
-        namespace: namespace.to_owned(),
-        service: service.to_owned(),
-        target: own_target(&pod.name, &pod.uid, &options.pod_ip, node),
-    })
+    let (addresses, node) = (options.pod_ip.clone(), node.to_owned());
+    let target = EndpointTarget { pod: pod.name, uid: pod.uid, addresses, node, zone: None };
+    Ok(ServicePointer { namespace: namespace.to_owned(), service: service.to_owned(), target })
 }
 
 /// Prints each new leader on standard output, like Kubernetes' old `leader-elector` sidecar.

@@ -4,7 +4,7 @@
 //! compare-and-swap, and only if the stored epoch is at most its own. So a former leader never overwrites the
 //! slice of a later leader (S5). A leader removes its endpoints before it releases the Lease.
 
-use std::{collections::BTreeMap, net::IpAddr, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use anyhow::Context as _;
 use ha::{Boot, Epoch};
@@ -161,17 +161,6 @@ fn route_of(namespace: &str, name: &str, service: &Service) -> anyhow::Result<Sl
         },
         labels: BTreeMap::new(),
     })
-}
-
-/// This pod as an endpoint.
-pub fn own_target(pod: &str, uid: &str, addresses: &[IpAddr], node: &str) -> EndpointTarget {
-    EndpointTarget {
-        pod: pod.to_owned(),
-        uid: uid.to_owned(),
-        addresses: addresses.to_vec(),
-        node: node.to_owned(),
-        zone: None,
-    }
 }
 
 #[cfg(test)]

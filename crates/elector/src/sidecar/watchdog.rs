@@ -30,8 +30,6 @@ use rustix::{
     },
 };
 
-use super::guarded_command::earlier;
-
 /// The first argument that makes this binary run as a watchdog: `__ward GRACE_MS COMMAND…`.
 pub(super) const WATCHDOG: &str = "__ward";
 /// The first argument that makes this binary call `execute_command`: `__exec COMMAND…`.
@@ -127,7 +125,7 @@ fn supervise_command(mut child: Child, grace: Duration) -> io::Result<ExitStatus
             return child.wait();
         }
         // SIGTERM comes `grace` before the deadline, so that the command has time to exit cleanly.
-        let terminate_at = until.map(|until| earlier(until, grace));
+        let terminate_at = until.map(|until| until.before(grace));
         if !terminated && (kill_at.is_some() || terminate_at.is_some_and(|at| now >= at)) {
             terminated = true;
             // Ignore an error, because the command may have just ended.

@@ -14,6 +14,7 @@ use super::state::is_committed;
 use super::{UpgradeState, check, obstacles, outcome, timed};
 use crate::acts::context::Context;
 use crate::backups::major_upgrade::is_backing_up;
+use crate::protocol_state::reader::known_record;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -51,7 +52,7 @@ impl UpgradeJobs {
         decision: &Decision,
         now: Instant,
     ) {
-        let Some(record) = crate::proxies::newest_record(view) else { return };
+        let Some(record) = known_record(view) else { return };
         // Unlike the view, these facts outlast a probe that fails because the trial keeps the machine busy.
         let facts = context.server.facts.get();
         let serves = facts.gate == Gate::Open && facts.primary_started.is_some();

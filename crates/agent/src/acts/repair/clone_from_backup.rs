@@ -60,7 +60,8 @@ pub(super) async fn find_source(
     let wanted = settings.backup.as_ref()?;
     let (written, gaps) = (leader_position(context, from)?, context.backups.archiving.gaps().clone());
     let reused = reused + measure(context.server.layout.unfinished_data()).await.ok()?;
-    let room = (free_bytes(context).await.ok()? + reused).min(settings.storage_bytes.unwrap_or(u64::MAX));
+    let free = VolumeSpace::measure(&context.server.layout).await.ok()?.free;
+    let room = (free + reused).min(settings.storage_bytes.unwrap_or(u64::MAX));
     let directory = directory_of(&settings, record).to_string();
     for repository in wanted.written() {
         if gaps.contains_key(&repository.name) {
@@ -107,10 +108,6 @@ pub(super) fn is_in_electorate(record: &Record, me: &MemberId) -> bool {
 
 pub(super) fn leader_position(context: &Context, leader: &Upstream) -> Option<Lsn> {
     context.channel.heard().get(&leader.member.name)?.announcement.flushed
-}
-
-async fn free_bytes(context: &Context) -> anyhow::Result<u64> {
-    Ok(VolumeSpace::measure(&context.server.layout).await?.free)
 }
 
 impl CloneSource {

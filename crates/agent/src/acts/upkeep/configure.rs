@@ -15,7 +15,6 @@ use postgres::settings::{GateState, floors};
 use super::access::survey_once_per_run;
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
-use crate::configuration::cluster_config::ClusterConfig;
 use crate::configuration::parameters::{
     LoadedConfiguration, ValidationExtent, parse_user_parameters, with_lines_of,
 };
@@ -26,17 +25,11 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Writes the configuration for the current role and reloads it. If PostgreSQL refuses new parameters, the
 /// previous ones are restored.
 pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()> {
-    let known = context.cluster_config.get();
     let wanted = context.settings()?.postgres.clone();
     let before = context.parameters.get().accepted;
     let binaries = context.server.binaries()?;
     context.server.segment_size().await?;
-    let retention = context.server.retention();
-    let timeouts = context.replication_timeouts();
-    let is_fed = context.is_fed();
-    let recycles_wal = context.recycles_wal();
-    let requires_tls_13 = context.requires_tls_13();
-    let site_archive_timeout = context.site_archive_timeout();
+    let began_with = super::newest_configuration(context, &context.cluster_config.get(), wanted.clone());
     context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     survey_once_per_run(context).await;
     let session = context.server.session().await?;
@@ -73,20 +66,7 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     context.parameters.update(|state| {
         state.pending_restart = pending;
         state.version = version;
-        let ClusterConfig { tls_generation, hba_secret, .. } = known;
-        state.given = Some(LoadedConfiguration {
-            run,
-            user_settings,
-            tls_generation,
-            hba_secret,
-            retention,
-            logical_mode,
-            timeouts,
-            is_fed,
-            recycles_wal,
-            requires_tls_13,
-            site_archive_timeout,
-        });
+        state.given = Some(LoadedConfiguration { run, user_settings, logical_mode, ..began_with });
     });
     Ok(())
 }

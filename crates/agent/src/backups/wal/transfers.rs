@@ -7,8 +7,9 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use backup::PgBackRest;
-use tokio::task::{JoinError, JoinHandle};
+use tokio::task::JoinError;
 use tokio::time::Instant;
+use tokio_util::task::AbortOnDropHandle;
 
 use crate::configuration::memory_limit::read_memory_limit;
 
@@ -31,7 +32,7 @@ const ASSUMED_LIMIT: u64 = 1 << 30;
 
 /// Dropping this aborts the transfers.
 pub(crate) struct Transfers<K, T> {
-    running: VecDeque<(K, JoinHandle<(T, Duration)>)>,
+    running: VecDeque<(K, AbortOnDropHandle<(T, Duration)>)>,
     limit: Limit,
 }
 
@@ -69,7 +70,8 @@ impl<K, T: Send + 'static> Transfers<K, T> {
 
     pub(crate) fn start(&mut self, key: K, transfer: impl Future<Output = T> + Send + 'static) {
         let began = Instant::now();
-        self.running.push_back((key, tokio::spawn(async move { (transfer.await, began.elapsed()) })));
+        let task = tokio::spawn(async move { (transfer.await, began.elapsed()) });
+        self.running.push_back((key, AbortOnDropHandle::new(task)));
     }
 
     /// Waits for the oldest transfer. Returns `None` if there is none. Cancelling this loses nothing.
@@ -85,12 +87,6 @@ impl<K, T: Send + 'static> Transfers<K, T> {
     /// Aborts all transfers, and begins again with one at a time.
     pub(crate) fn reset(&mut self) {
         *self = Self::new(self.limit.most);
-    }
-}
-
-impl<K, T> Drop for Transfers<K, T> {
-    fn drop(&mut self) {
-        self.running.iter().for_each(|(_, task)| task.abort());
     }
 }
 

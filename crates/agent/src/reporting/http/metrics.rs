@@ -44,15 +44,8 @@ struct RequestLabels {
     outcome: RequestOutcome,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct RepositoryLabels {
-    repository: String,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct PoolLabels {
-    pool: String,
-}
+/// The name and value of a metric's only label.
+type OneLabel = [(&'static str, String); 1];
 
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
 struct SlotLabels {
@@ -103,18 +96,13 @@ impl SlotGauges {
 /// Gauges for backups. They have values only on the leader, and only if the cluster has backups.
 #[derive(Debug, Clone, Default)]
 struct BackupGauges {
-    finished: Family<RepositoryLabels, Gauge>,
-    duration: Family<RepositoryLabels, Gauge>,
-    size: Family<RepositoryLabels, Gauge>,
-    archived: Family<RepositoryLabels, Gauge>,
-    lag: Family<RepositoryLabels, Gauge>,
+    finished: Family<OneLabel, Gauge>,
+    duration: Family<OneLabel, Gauge>,
+    size: Family<OneLabel, Gauge>,
+    archived: Family<OneLabel, Gauge>,
+    lag: Family<OneLabel, Gauge>,
     /// The repositories for which the gauges currently have values.
     shown: Arc<Mutex<Vec<String>>>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
-struct DecisionLabels {
-    acted: &'static str,
 }
 
 /// The agent's counters and gauges. Cheap to clone.
@@ -127,8 +115,8 @@ pub struct AgentMetrics {
     streaming: Gauge,
     lag: Gauge,
     commit_stall: Gauge,
-    volume_fault: Family<[(&'static str, String); 1], Gauge>,
-    awaited: Family<[(&'static str, String); 1], Gauge>,
+    volume_fault: Family<OneLabel, Gauge>,
+    awaited: Family<OneLabel, Gauge>,
     /// The members for which `awaited` currently has a value.
     shown_awaited: Arc<Mutex<Vec<MemberName>>>,
     peers: Gauge,
@@ -139,10 +127,10 @@ pub struct AgentMetrics {
     volume_size: Gauge,
     volume_free: Gauge,
     refused: Gauge,
-    replay_delay: Family<PoolLabels, Gauge>,
+    replay_delay: Family<OneLabel, Gauge>,
     backup: BackupGauges,
     slots: SlotGauges,
-    decisions: Family<DecisionLabels, Counter>,
+    decisions: Family<OneLabel, Counter>,
     requests: Family<RequestLabels, Counter>,
     starts: Counter,
     elections: Counter,
@@ -270,7 +258,7 @@ impl AgentMetrics {
             *shown = names().cloned().collect();
         }
         for repository in repositories {
-            let labels = RepositoryLabels { repository: repository.name.clone() };
+            let labels = [("repository", repository.name.clone())];
             let last = repository.backups.as_ref().and_then(|backups| backups.last());
             for (gauge, value) in [
                 (finished, repository.last_backup.as_ref().map(|last| last.finished_at.0.as_second())),
@@ -313,7 +301,7 @@ impl AgentMetrics {
         self.streaming.set(i64::from(is_streaming));
         match replayed_until.map(|until| Timestamp::now().duration_since(until).as_secs().max(0)) {
             Some(delay) => {
-                self.replay_delay.get_or_create(&PoolLabels { pool: pool.to_owned() }).set(delay);
+                self.replay_delay.get_or_create(&[("pool", pool.to_owned())]).set(delay);
             }
             None => self.replay_delay.clear(),
         }
@@ -366,8 +354,7 @@ impl AgentMetrics {
     }
 
     pub(super) fn count_decision(&self, acted: bool) {
-        let acted = if acted { "true" } else { "false" };
-        self.decisions.get_or_create(&DecisionLabels { acted }).inc();
+        self.decisions.get_or_create(&[("acted", acted.to_string())]).inc();
     }
 
     pub(super) fn observe(&self, view: &View) {

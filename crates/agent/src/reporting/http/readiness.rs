@@ -4,8 +4,10 @@
 //! A standby stays ready during an election, because it still serves reads. It also stays ready while the API
 //! server is unreachable. A lagging standby stays ready too, but is removed from the Service `pgread`.
 
-use ha::{Gate, Postgres, Record, RecordView, View};
+use ha::{Gate, Postgres, Record, View};
 use serde::Serialize;
+
+use crate::protocol_state::reader::known_record;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -17,14 +19,6 @@ pub enum Readiness {
 impl Readiness {
     pub fn is_ready(&self) -> bool {
         *self == Self::Ready
-    }
-}
-
-/// Returns the record as read from the API server, or else the last record that the promise stores.
-pub(super) fn known_record(view: &View) -> Option<&Record> {
-    match &view.record {
-        RecordView::Known { record, .. } => Some(record.as_ref()),
-        _ => view.promise.last_record.as_ref(),
     }
 }
 
@@ -89,7 +83,7 @@ mod tests {
     use super::*;
     use crate::fixtures::{self, primary, standby};
     use crate::reporting::http::missing_stream::MissingStream;
-    use ha::{Boot, Epoch, Instant, Timeline};
+    use ha::{Boot, Epoch, Instant, RecordView, Timeline};
 
     /// The view of `pg-0` in epoch 3. `leader` is the ordinal of the leader's pod.
     fn view(leader: Option<u64>, postgres: Postgres) -> View {

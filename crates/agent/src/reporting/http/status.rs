@@ -13,9 +13,10 @@ use super::findings::Findings;
 use super::first_join::FirstJoin;
 use super::metrics::AgentMetrics;
 use super::missing_stream::MissingStream;
-use super::readiness::{Readiness, known_record, readiness};
+use super::readiness::{Readiness, readiness};
 use crate::clock;
 use crate::peers::MemberNotes;
+use crate::protocol_state::reader::known_record;
 
 const MAX_DECISIONS: usize = 20;
 
