@@ -26,7 +26,7 @@ const NOT_OURS: [&str; 4] = [".git", "target", "node_modules", "python/packages"
 /// Crates that use no clock, randomness or I/O, with the dependencies that they may have outside tests.
 const PURE: [(&str, &[&str]); 2] = [
     ("crates/ha", &["serde", "serde_json", "thiserror"]),
-    ("crates/session", &["memchr", "smallvec", "strum", "thiserror"]),
+    ("crates/session", &["hex", "memchr", "smallvec", "strum", "thiserror"]),
 ];
 /// Names that a pure crate may use only in tests: clocks, randomness and I/O.
 const IMPURE: [&str; 9] = [

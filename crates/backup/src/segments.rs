@@ -18,9 +18,7 @@ pub struct ArchivedSegment {
 impl ArchivedSegment {
     /// Whether `content` is what was archived. A fetch notices only damage that breaks the decompression.
     pub fn matches(&self, content: &[u8]) -> bool {
-        let listed = |index: usize| u8::from_str_radix(self.checksum.get(2 * index..2 * index + 2)?, 16).ok();
-        let found = digest(&SHA1_FOR_LEGACY_USE_ONLY, content);
-        found.as_ref().iter().enumerate().all(|(index, byte)| listed(index) == Some(*byte))
+        hex::encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, content)).eq_ignore_ascii_case(&self.checksum)
     }
 }
 

@@ -4,12 +4,13 @@
 //! 401, and only later requests use the new credentials. If the new credentials are refused too, the next
 //! renewal waits for [`MIN_TIME_BETWEEN_RENEWALS`]. If they cannot be read, the next 401 starts a renewal.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode};
 use kube::client::Body;
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{ClientError, Clients};
@@ -85,7 +86,7 @@ impl RefreshingClients {
     async fn send(&self, watches: bool, request: Request<Body>) -> Result<Response<Body>, kube::Error> {
         let (verb, resource) = verb_and_resource(request.method(), request.uri());
         let (client, generation) = {
-            let state = self.lock();
+            let state = self.state.lock();
             let client = if watches { &state.clients.watches } else { &state.clients.calls };
             (client.clone(), state.generation)
         };
@@ -97,7 +98,7 @@ impl RefreshingClients {
                 self.renew_after_refusal(generation).await;
             }
             Some(_) => {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 state.renewed = None;
                 if std::mem::take(&mut state.refused) {
                     self.observer.credentials_refused(false);
@@ -110,7 +111,7 @@ impl RefreshingClients {
 
     async fn renew_after_refusal(&self, generation: u64) {
         {
-            let mut state = self.lock();
+            let mut state = self.state.lock();
             if state.renewing || state.generation != generation {
                 return;
             }
@@ -134,7 +135,7 @@ impl RefreshingClients {
         drop(renewing);
         match renewed {
             Ok(clients) => {
-                let mut state = self.lock();
+                let mut state = self.state.lock();
                 if !state.refused {
                     tracing::warn!("the API server refused this process's credentials; they were read again");
                 }
@@ -147,17 +148,13 @@ impl RefreshingClients {
             }
         }
     }
-
-    fn lock(&self) -> MutexGuard<'_, CredentialState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 struct RenewalGuard<'a>(&'a RefreshingClients);
 
 impl Drop for RenewalGuard<'_> {
     fn drop(&mut self) {
-        self.0.lock().renewing = false;
+        self.0.state.lock().renewing = false;
     }
 }
 
@@ -230,11 +227,11 @@ mod tests {
 
     impl RequestObserver for RecordingObserver {
         fn request_ended(&self, request: ApiRequest) {
-            self.requests.lock().unwrap().push(request);
+            self.requests.lock().push(request);
         }
 
         fn credentials_refused(&self, refused: bool) {
-            self.refused.lock().unwrap().push(refused);
+            self.refused.lock().push(refused);
         }
     }
 
@@ -281,8 +278,8 @@ mod tests {
         assert_eq!(renewals.load(Ordering::Relaxed), 2, "only one renewal after each accepted request");
         new.store(404, Ordering::Relaxed);
         ask().await;
-        assert_eq!(*observer.refused.lock().unwrap(), [true, false]);
-        let requests = observer.requests.lock().unwrap();
+        assert_eq!(*observer.refused.lock(), [true, false]);
+        let requests = observer.requests.lock();
         assert_eq!(requests.len(), 8);
         assert_eq!(requests[1], ApiRequest { verb: "get", resource: "pods", status: Some(200) });
     }
@@ -306,7 +303,7 @@ mod tests {
             tokio::time::advance(Duration::from_secs(1)).await;
         }
         assert_eq!(renewals.load(Ordering::Relaxed), 3, "not at every refusal");
-        assert_eq!(*observer.refused.lock().unwrap(), [true, false]);
+        assert_eq!(*observer.refused.lock(), [true, false]);
     }
 
     #[tokio::test]
@@ -333,7 +330,7 @@ mod tests {
         assert!(given_up.is_err(), "the first renewal hangs");
         assert_eq!((ask().await, ask().await, ask().await), (401, 401, 200));
         assert_eq!(renewals.load(Ordering::Relaxed), 3);
-        assert!(observer.refused.lock().unwrap().is_empty(), "renewed credentials were never refused");
+        assert!(observer.refused.lock().is_empty(), "renewed credentials were never refused");
     }
 
     #[test]

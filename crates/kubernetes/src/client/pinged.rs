@@ -1,6 +1,5 @@
 //! Carries watches over one HTTP/2 connection, whose pings prove it alive without any request.
 
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use hyper_rustls::{FixedServerNameResolver, HttpsConnectorBuilder};
@@ -8,6 +7,7 @@ use hyper_timeout::TimeoutConnector;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use kube::client::{Body, ConfigExt as _};
 use kube::{Client, Config};
+use parking_lot::Mutex;
 use tower::{BoxError, ServiceBuilder};
 
 const PING_AFTER: Duration = Duration::from_secs(5);
@@ -22,7 +22,7 @@ pub(super) fn on_request(config: Config) -> Result<Client, kube::Error> {
     let (plain, namespace) = (Client::try_from(config.clone())?, config.default_namespace.clone());
     let current = Mutex::new((None, plain.clone()));
     let choose = move |number: Option<ConnectionNumber>| {
-        let mut current = current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = current.lock();
         if number > current.0 {
             *current = (number, build(&config)?);
         }

@@ -3,11 +3,12 @@
 //! Pings do not show that the API server still delivers events. A watch that lacks a version which a call has
 //! returned does. That comparison only causes reads, so it may assume numeric versions.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use kube::{Client, Resource, ResourceExt as _, client::Body};
+use parking_lot::Mutex;
 use tokio::sync::{broadcast, watch};
 use tokio::time::{Instant, sleep_until};
 
@@ -96,7 +97,7 @@ impl WatchClient {
 impl Connection {
     /// Fails with the time at which to try again.
     fn replace(&self) -> Result<(), Instant> {
-        let (mut next, now) = (self.next.lock().unwrap_or_else(PoisonError::into_inner), Instant::now());
+        let (mut next, now) = (self.next.lock(), Instant::now());
         let (not_before, pause) = *next;
         if now < not_before {
             return Err(not_before);

@@ -114,9 +114,9 @@ pub async fn read_mock_nonce(
     const FIELD: &str = "Mock authentication nonce";
     const BYTES: usize = 32;
     let text = print(binaries, data, timeout).await?;
-    let hex = text.lines().find_map(|line| line.strip_prefix(FIELD)?.strip_prefix(':')).map(str::trim);
-    let byte = |index: usize| u8::from_str_radix(hex?.get(2 * index..2 * index + 2)?, 16).ok();
-    (0..BYTES).map(byte).collect::<Option<_>>().ok_or(ControlDataError::Field { field: FIELD, value: None })
+    let digits = text.lines().find_map(|line| line.strip_prefix(FIELD)?.strip_prefix(':'));
+    let nonce = digits.and_then(|digits| hex::decode(digits.trim()).ok());
+    nonce.filter(|nonce| nonce.len() == BYTES).ok_or(ControlDataError::Field { field: FIELD, value: None })
 }
 
 async fn print(binaries: &Binaries, data: &Path, timeout: Duration) -> Result<String, ControlDataError> {

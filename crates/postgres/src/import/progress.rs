@@ -1,7 +1,8 @@
 //! Tracks the step of an import and how much it has copied.
 
 use std::iter::Sum;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use parking_lot::Mutex;
 
 use super::{ImportError, ImportFailure, printable};
 
@@ -67,7 +68,7 @@ impl<'a> ProgressReporter<'a> {
     pub(super) fn set_total(&self, total: DataSize) {
         let amounts =
             ImportAmounts { bytes: 0, total_bytes: total.bytes, tables: 0, total_tables: total.tables };
-        self.current().amounts = Some(amounts);
+        self.current.lock().amounts = Some(amounts);
     }
 
     /// Reports that `copied` has arrived since the amounts were `before`.
@@ -81,22 +82,18 @@ impl<'a> ProgressReporter<'a> {
     }
 
     pub(super) fn amounts(&self) -> ImportAmounts {
-        self.current().amounts.unwrap_or_default()
+        self.current.lock().amounts.unwrap_or_default()
     }
 
     /// Adds the current step and database to a failure.
     pub(super) fn locate(&self, cause: ImportFailure) -> ImportError {
-        let ImportProgress { step, database, .. } = self.current().clone();
+        let ImportProgress { step, database, .. } = self.current.lock().clone();
         ImportError { step, database, cause }
     }
 
     fn update(&self, change: impl FnOnce(&mut ImportProgress)) {
-        change(&mut self.current());
-        let progress = self.current().clone();
+        change(&mut self.current.lock());
+        let progress = self.current.lock().clone();
         (self.callback)(progress);
-    }
-
-    fn current(&self) -> MutexGuard<'_, ImportProgress> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -9,10 +9,11 @@ mod version;
 
 use std::collections::HashMap;
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use tokio::task::JoinHandle;
 use tokio_postgres::error::{DbError, SqlState};
 use tokio_postgres::types::{FromSql, ToSql};
@@ -290,14 +291,13 @@ impl Session {
         sql: &'static str,
         at_once: bool,
     ) -> Result<Option<Statement>, tokio_postgres::Error> {
-        let statements = || self.statements.lock().unwrap_or_else(PoisonError::into_inner);
-        let before = statements().get(sql).cloned();
+        let before = self.statements.lock().get(sql).cloned();
         let statement = match before {
             Some(Some(statement)) => return Ok(Some(statement)),
             None if !at_once => None,
             Some(None) | None => Some(self.client.prepare(sql).await?),
         };
-        statements().insert(sql, statement.clone());
+        self.statements.lock().insert(sql, statement.clone());
         Ok(statement)
     }
 

@@ -93,7 +93,7 @@ impl Scan {
 
     fn try_row(&mut self, columns: &[&[u8]]) -> Option<()> {
         let [kind, mark, name, target, part, body] = *columns else { return None };
-        let (name, target) = (decode_hex(name)?, decode_hex(target)?);
+        let (name, target) = (hex::decode(name).ok()?, hex::decode(target).ok()?);
         let link = |kind| Link { from: Key::of(&name), to: Key::of(&target), kind };
         self.size += SIZE_OF_ROW;
         match kind {
@@ -122,7 +122,7 @@ impl Scan {
                 }
                 let function = self.function.as_mut()?;
                 if function.body.len() < MAX_BODY {
-                    function.body.extend(decode_hex(body)?);
+                    function.body.extend(hex::decode(body).ok()?);
                 }
             }
         }
@@ -181,22 +181,6 @@ impl Function {
 
 /// The second parameter of [`SCAN`]. It is hexadecimal, because the server reads it in the client's encoding.
 pub(super) fn encode_tables<'a>(tables: impl IntoIterator<Item = (&'a str, &'a str)>) -> String {
-    let encode = |(schema, table)| format!("{}.{}", encode_hex(schema), encode_hex(table));
+    let encode = |(schema, table): (&str, &str)| format!("{}.{}", hex::encode(schema), hex::encode(table));
     tables.into_iter().map(encode).collect::<Vec<_>>().join(" ")
-}
-
-fn encode_hex(text: &str) -> String {
-    let halves = text.bytes().flat_map(|byte| [byte >> 4, byte & 15]);
-    halves.filter_map(|half| char::from_digit(half.into(), 16)).collect()
-}
-
-fn decode_hex(digits: &[u8]) -> Option<Vec<u8>> {
-    let digit = |byte: u8| char::from(byte).to_digit(16);
-    digits
-        .chunks(2)
-        .map(|pair| match *pair {
-            [high, low] => u8::try_from(digit(high)? << 4 | digit(low)?).ok(),
-            _ => None,
-        })
-        .collect()
 }

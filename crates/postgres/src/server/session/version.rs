@@ -1,8 +1,9 @@
 //! Finds the major version of a server before logging in, because it decides which options the server takes.
 
 use std::path::PathBuf;
-use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
+
+use parking_lot::Mutex;
 
 use crate::files::binaries::{Major, version_of};
 use crate::files::layout::Layout;
@@ -12,13 +13,12 @@ static LAST: Mutex<Option<((PathBuf, SystemTime), Major)>> = Mutex::new(None);
 
 /// Remembers its answer, so that a volume which begins to hang does not delay a login.
 pub(crate) async fn running_major(layout: &Layout) -> Option<Major> {
-    let last = || LAST.lock().unwrap_or_else(PoisonError::into_inner);
     let socket = (layout.socket(), layout.socket().metadata().ok()?.modified().ok()?);
-    if let Some((_, major)) = last().as_ref().filter(|(known, _)| *known == socket) {
+    if let Some((_, major)) = LAST.lock().as_ref().filter(|(known, _)| *known == socket) {
         return Some(*major);
     }
     let data = layout.data();
     let major = crate::files::off_thread::run(move || version_of(&data)).await.ok()??;
-    *last() = Some((socket, major));
+    *LAST.lock() = Some((socket, major));
     Some(major)
 }
