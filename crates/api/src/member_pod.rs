@@ -1,6 +1,6 @@
 //! Tells the readiness of a member from that of its pod, which also depends on the user's side-cars.
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 
 use crate::names;
 
@@ -10,6 +10,11 @@ use crate::names;
 pub fn unready_side_cars(pod: &Pod) -> Vec<&ContainerStatus> {
     let is_postgres_ready = containers(pod).any(|it| it.name == names::CONTAINER && it.ready);
     containers(pod).filter(|it| is_postgres_ready && !it.ready).collect()
+}
+
+/// The pod's condition of this type, if it has this status.
+pub fn condition<'a>(pod: &'a Pod, type_: &str, status: &str) -> Option<&'a PodCondition> {
+    pod.status.as_ref()?.conditions.iter().flatten().find(|it| it.type_ == type_ && it.status == status)
 }
 
 /// All containers, in the order in which they start.
