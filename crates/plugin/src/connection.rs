@@ -221,10 +221,6 @@ impl Cluster {
         Ok(keep_readable(all.items))
     }
 
-    pub(crate) fn beside(&self, object: PostgresCluster) -> Self {
-        Self { client: self.client.clone(), object }
-    }
-
     /// The object with the fields that only a newer operator knows.
     pub(crate) fn untyped_api(&self) -> CheckedApi<kube::api::DynamicObject> {
         let resource = kube::api::ApiResource::erase::<PostgresCluster>(&());

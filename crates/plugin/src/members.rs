@@ -2,9 +2,8 @@
 
 use api::conditions::{reasons, types};
 use api::names::{self, labels};
-use api::{MemberStatus, PoolRole, PostgresCluster};
+use api::{MemberStatus, PoolRole, PostgresCluster, member_pod};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 
 /// The members that the spec asks for, and then those that are only in the status.
@@ -41,18 +40,15 @@ pub(crate) fn status<'a>(cluster: &'a PostgresCluster, member: &str) -> Option<&
     cluster.status.as_ref()?.members.iter().find(|it| it.name == member)
 }
 
-pub(crate) fn condition<'a>(cluster: &'a PostgresCluster, type_: &str) -> Option<&'a Condition> {
-    cluster.status.as_ref()?.conditions.iter().find(|it| it.type_ == type_)
-}
-
 pub(crate) fn has_status(cluster: &PostgresCluster, type_: &str, status: &str) -> bool {
-    condition(cluster, type_).is_some_and(|it| it.status == status)
+    cluster.condition(type_).is_some_and(|it| it.status == status)
 }
 
 /// Clients can also write while `Ready` only objects to the data. Those reasons never go away by themselves.
 pub(crate) fn accepts_writes(cluster: &PostgresCluster) -> bool {
     let other_data = [reasons::RESTORE_SKIPPED, reasons::IMPORT_INCOMPLETE];
-    condition(cluster, types::READY)
+    cluster
+        .condition(types::READY)
         .is_some_and(|it| it.status == "True" || other_data.contains(&it.reason.as_str()))
 }
 
@@ -72,19 +68,17 @@ pub(crate) fn is_observed(cluster: &PostgresCluster) -> bool {
 
 /// Whether the member is ready, whatever its side-cars do.
 pub(crate) fn is_ready(pod: &Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|it| it.conditions.iter().flatten());
     pod.metadata.deletion_timestamp.is_none()
-        && (conditions.any(|it| it.type_ == "Ready" && it.status == "True")
-            || !api::member_pod::unready_side_cars(pod).is_empty())
+        && (member_pod::condition(pod, "Ready", "True").is_some()
+            || !member_pod::unready_side_cars(pod).is_empty())
 }
 
 /// Why the pod does not run yet, in the words of the scheduler or the kubelet. `None` once it has run.
 pub(crate) fn why_pending(pod: &Pod) -> Option<String> {
-    let status = pod.status.as_ref().filter(|it| it.phase.as_deref() == Some("Pending"))?;
-    let scheduling =
-        status.conditions.iter().flatten().find(|it| it.type_ == "PodScheduled" && it.status == "False");
-    let mut containers = status.init_container_statuses.iter().chain(&status.container_statuses).flatten();
-    let waiting = containers.find_map(|it| it.state.as_ref()?.waiting.as_ref()?.message.clone());
+    pod.status.as_ref().filter(|it| it.phase.as_deref() == Some("Pending"))?;
+    let scheduling = member_pod::condition(pod, "PodScheduled", "False");
+    let waiting =
+        member_pod::containers(pod).find_map(|it| it.state.as_ref()?.waiting.as_ref()?.message.clone());
     let name = pod.name_any();
     let why = scheduling
         .and_then(|it| it.message.clone())

@@ -80,13 +80,14 @@ pub(crate) fn confirm(warning: &str, word: &str) -> Result<()> {
     Ok(())
 }
 
-/// Like [`confirm`], for a command that has taken over Ctrl-C. The thread may stay blocked until the process ends.
-pub(crate) async fn confirm_unless_interrupted(warning: String, word: String) -> Result<()> {
+/// Like [`confirm`], for a command that has taken over Ctrl-C, which makes the answer `false`. The thread may stay
+/// blocked until the process ends.
+pub(crate) async fn confirm_unless_interrupted(warning: String, word: String) -> Result<bool> {
     let (sender, answer) = tokio::sync::oneshot::channel();
     std::thread::spawn(move || sender.send(confirm(&warning, &word)));
     tokio::select! {
-        answer = answer => answer?,
-        _ = tokio::signal::ctrl_c() => anyhow::bail!("interrupted"),
+        answer = answer => answer?.map(|()| true),
+        _ = tokio::signal::ctrl_c() => Ok(false),
     }
 }
 

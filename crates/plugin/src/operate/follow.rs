@@ -60,7 +60,7 @@ impl StallWatch {
 impl Progress {
     /// The message of a condition, as the state of an operation that goes on.
     pub(super) fn of_condition(cluster: &PostgresCluster, type_: &str) -> Self {
-        members::condition(cluster, type_).map_or(Self::Unseen, |it| Self::Running(it.message.clone()))
+        cluster.condition(type_).map_or(Self::Unseen, |it| Self::Running(it.message.clone()))
     }
 
     /// What keeps the operator from carrying out a change of the spec.
@@ -74,7 +74,8 @@ impl Progress {
             return Some(Self::Unseen);
         }
         // With the other reasons, the operator applies the rest of the spec.
-        let refusal = members::condition(cluster, types::SPEC_VALID)
+        let refusal = cluster
+            .condition(types::SPEC_VALID)
             .filter(|it| it.status == "False" && it.reason == api::conditions::reasons::REFUSED);
         refusal.map(|it| Self::Failed(format!("the operator refuses the spec: {}", it.message)))
     }

@@ -34,7 +34,7 @@ pub(super) fn progress(cluster: &PostgresCluster) -> Progress {
     if members::has_status(cluster, types::READY, "True") {
         let doubt = [types::IMPORT_SKIPPED, types::IMPORT_SOURCE_CHANGED]
             .into_iter()
-            .find_map(|type_| members::condition(cluster, type_).filter(|it| it.status != "False"));
+            .find_map(|type_| cluster.condition(type_).filter(|it| it.status != "False"));
         return match doubt {
             Some(doubt) => Progress::Doubtful(format!("{name} accepts writes, but {}", doubt.message)),
             None => Progress::Done(format!("{name} accepts writes; see `kubectl matriarch status {name}`")),

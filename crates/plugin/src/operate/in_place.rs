@@ -141,7 +141,10 @@ async fn confirm(mut journal: Journal, arguments: &cli::Restore) -> Result<()> {
             terminal::note(&warning);
             Ok(())
         }
-        Ok(()) => terminal::confirm_unless_interrupted(warning, cluster.name()).await,
+        Ok(()) => match terminal::confirm_unless_interrupted(warning, cluster.name()).await {
+            Ok(false) => Err(anyhow::anyhow!("interrupted")),
+            answer => answer.map(drop),
+        },
         refusal => refusal,
     };
     let next = consent.map_or_else(|error| Stage::Undo { why: Some(error.to_string()) }, |()| Stage::Prepare);

@@ -14,7 +14,7 @@ use super::{backup, directories, in_place, stop, upgrade};
 use crate::connection::{Cluster, Connection};
 use crate::outcome::Outcome;
 use crate::rights::Right;
-use crate::{cli, members, terminal};
+use crate::{cli, terminal};
 
 /// With these fields, the copy could take the original's clients, addresses, passwords or repository, would not
 /// start, or would open with indexes from before an accepted change of collations.
@@ -61,7 +61,7 @@ async fn create_copy(connection: &Connection, arguments: &cli::Restore, name: &s
     let manifest = serde_json::from_value(manifest)?;
     let created =
         Right("create postgresclusters").write(clusters.create(&PostParams::default(), &manifest)).await?;
-    let copy = original.beside(created.try_parse()?);
+    let copy = Cluster::new(original.client(), created.try_parse()?);
     let what = format!("the restore into {name}");
     follow(&what, arguments.operation.waiting, async || Ok(progress_of_copy(&copy.reread().await?))).await
 }
@@ -151,12 +151,12 @@ pub(super) fn progress(copy: &PostgresCluster, advise: impl Fn(&str) -> String) 
         Some(obstacle) => return obstacle,
         None => {}
     }
-    if let Some(taken) = members::condition(copy, types::SPEC_VALID).filter(|it| it.status == "False") {
+    if let Some(taken) = copy.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
         return stays(&taken.message);
     }
-    let Some(ready) = members::condition(copy, types::READY) else { return Progress::Unseen };
+    let Some(ready) = copy.condition(types::READY) else { return Progress::Unseen };
     // The volumes of an earlier cluster of this name have writes that the backups lack, or other data altogether.
-    if let Some(skipped) = members::condition(copy, types::RESTORE_SKIPPED) {
+    if let Some(skipped) = copy.condition(types::RESTORE_SKIPPED) {
         return stays(&format!(
             "nothing was restored, because {name} found the data of an earlier cluster ({})",
             skipped.message
@@ -165,7 +165,7 @@ pub(super) fn progress(copy: &PostgresCluster, advise: impl Fn(&str) -> String) 
     if ready.reason == reasons::CANNOT_INITIALISE {
         return stays(&ready.message);
     }
-    match members::condition(copy, types::RESTORED).filter(|_| ready.status == "True") {
+    match copy.condition(types::RESTORED).filter(|_| ready.status == "True") {
         None => Progress::Running(ready.message.clone()),
         Some(it) if it.status == "True" => {
             Progress::Done(format!("{name} accepts connections, and makes no backups yet: {}", it.message))
@@ -177,6 +177,7 @@ pub(super) fn progress(copy: &PostgresCluster, advise: impl Fn(&str) -> String) 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::members;
 
     #[test]
     fn the_copy_has_the_spec_but_cannot_take_what_is_the_originals() {

@@ -42,8 +42,7 @@ pub(crate) async fn set_replay(connection: &Connection, arguments: &cli::Shadow)
             now.annotations().get(&annotation) == Some(&value),
             "somebody has changed the annotation {annotation}"
         );
-        let refusal =
-            members::condition(&now, types::SPEC_VALID).filter(|it| it.reason == reasons::REPLAY_REFUSED);
+        let refusal = now.condition(types::SPEC_VALID).filter(|it| it.reason == reasons::REPLAY_REFUSED);
         let mut all: Vec<Progress> = shadows.iter().map(|it| progress(&now, it, &arguments.replay)).collect();
         let unfinished = all.iter().position(|it| !matches!(it, Progress::Done(_)));
         Ok(match (all.swap_remove(unfinished.unwrap_or_default()), refusal) {

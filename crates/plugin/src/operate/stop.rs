@@ -59,7 +59,7 @@ pub(crate) async fn start(connection: &Connection, arguments: &cli::Start) -> Re
             None if members::has_status(&now, types::PROGRESSING, "True") => {
                 Progress::of_condition(&now, types::PROGRESSING)
             }
-            None => match members::condition(&now, types::DEGRADED).filter(|it| it.status == "True") {
+            None => match now.condition(types::DEGRADED).filter(|it| it.status == "True") {
                 Some(it) if it.reason == reasons::MEMBERS_MISSING => Progress::Running(it.message.clone()),
                 Some(it) => Progress::Doubtful(format!("{name} accepts writes, but {}", it.message)),
                 None => Progress::Done(format!("{name} accepts writes, and all members are ready")),
@@ -83,7 +83,8 @@ fn obstacle(cluster: &PostgresCluster, wanted: i32) -> Option<Progress> {
         )));
     }
     let needs_correction = [reasons::CANNOT_INITIALISE, reasons::RESTORE_SKIPPED, reasons::IMPORT_INCOMPLETE];
-    let stuck = members::condition(cluster, types::READY)
+    let stuck = cluster
+        .condition(types::READY)
         .filter(|it| wanted > 0 && needs_correction.contains(&it.reason.as_str()));
     Progress::of_obstacle(cluster).or_else(|| stuck.map(|it| Progress::Failed(it.message.clone())))
 }

@@ -56,23 +56,15 @@ async fn check_and_upgrade(cluster: &Cluster, arguments: &cli::Upgrade, to: i32)
         }
     }
     if !arguments.yes {
-        let answer =
-            confirm_unless_interrupted(summary::warn_of_upgrade(&cluster.object, arguments, to), name);
+        let answer = terminal::confirm_unless_interrupted(
+            summary::warn_of_upgrade(&cluster.object, arguments, to),
+            name,
+        );
         if !answer.await.context("the upgrade has not begun, and --cancel ends its check")? {
             return Ok(Outcome::Interrupted);
         }
     }
     request(cluster, arguments, Goal::Upgrade, to).await
-}
-
-/// Once an operation has been followed, Ctrl-C no longer ends the process by itself.
-async fn confirm_unless_interrupted(warning: String, word: String) -> Result<bool> {
-    let (sender, answer) = futures::channel::oneshot::channel();
-    std::thread::spawn(move || sender.send(terminal::confirm(&warning, &word)));
-    tokio::select! {
-        answer = answer => answer?.map(|()| true),
-        _ = tokio::signal::ctrl_c() => Ok(false),
-    }
 }
 
 async fn request(cluster: &Cluster, arguments: &cli::Upgrade, goal: Goal, to: i32) -> Result<Outcome> {

@@ -96,7 +96,7 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
         None if record.is_some() => "The cluster has had no leader yet; the first primary is being made.".to_owned(),
         None => "The cluster's Lease is missing or unreadable, so nobody can be elected; see docs/failover.md#a-lost-record.".to_owned(),
     };
-    if let Some(ready) = members::condition(cluster, types::READY).filter(|it| it.status != "True")
+    if let Some(ready) = cluster.condition(types::READY).filter(|it| it.status != "True")
         && leader.is_some()
         && !commits_wait
     {
@@ -148,7 +148,7 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
         name,
     };
     let [nodes, zones] = [types::NODE_SHARED, types::SURVIVES_ZONE_LOSS]
-        .map(|type_| leader.as_ref().and(members::condition(cluster, type_)).map(|it| it.message.clone()));
+        .map(|type_| leader.as_ref().and(cluster.condition(type_)).map(|it| it.message.clone()));
     Explanation {
         members: members::names(cluster).into_iter().map(member).collect(),
         summary,

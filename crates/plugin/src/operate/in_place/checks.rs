@@ -5,7 +5,6 @@ use api::conditions::types;
 use api::{DeletionPolicy, PostgresCluster};
 use kube::ResourceExt as _;
 
-use crate::members;
 use crate::operate::{backup, ensure_not_paused, upgrade};
 
 /// Each tool, with the labels or annotations and the field managers by which it shows.
@@ -39,7 +38,7 @@ pub(super) fn ensure_replaceable(cluster: &PostgresCluster) -> Result<()> {
         "a major upgrade of {name} is pending; finish it, or run `kubectl matriarch upgrade --cancel`"
     );
     for (type_, status) in [(types::SPEC_VALID, "False"), (types::ROLL_OUT_HALTED, "True")] {
-        if let Some(condition) = members::condition(cluster, type_).filter(|it| it.status == status) {
+        if let Some(condition) = cluster.condition(type_).filter(|it| it.status == status) {
             bail!(
                 "a new cluster with the spec of {name} might not start, so correct that first: {}",
                 condition.message

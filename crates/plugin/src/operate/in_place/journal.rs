@@ -54,9 +54,10 @@ pub(super) enum Kinship {
 }
 
 /// What the next step does.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum Stage {
+    #[default]
     Rehearse,
     Confirm,
     Prepare,
@@ -91,7 +92,7 @@ pub(super) struct Present {
 }
 
 /// Another machine's plugin may read this, so a new field needs a serde default.
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts in a stored format")]
 pub(super) struct State {
@@ -249,23 +250,8 @@ impl Journal {
         cluster.object.spec.common_metadata.add_to(&mut metadata);
         let against_pruning = FOR_ARGO_CD.map(|(key, value)| (key.to_owned(), value.to_owned()));
         metadata.annotations.get_or_insert_default().extend(against_pruning);
-        let state = State {
-            format: FORMAT,
-            stage: Stage::Rehearse,
-            request,
-            restore,
-            is_rehearsed: false,
-            is_target_changed: false,
-            old_uid: cluster.object.uid().context("the cluster has no UID")?,
-            new_uid: None,
-            original: None,
-            present: None,
-            rehearsed_at: None,
-            allows_data_loss: false,
-            given_up_wal: BTreeSet::new(),
-            was_stopped: false,
-            accepts_collation_change: false,
-        };
+        let old_uid = cluster.object.uid().context("the cluster has no UID")?;
+        let state = State { format: FORMAT, request, restore, old_uid, ..State::default() };
         let mut journal = Self { place, metadata, state };
         let maps = journal.place.api::<ConfigMap>();
         journal.metadata = Right("create configmaps")

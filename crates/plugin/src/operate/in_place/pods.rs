@@ -42,9 +42,7 @@ fn grace_left(pod: &Pod) -> Option<SignedDuration> {
 }
 
 fn is_on_lost_node(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().and_then(|it| it.conditions.as_deref()).unwrap_or_default();
-    let find =
-        |type_: &str, status: &str| conditions.iter().find(|it| it.type_ == type_ && it.status == status);
+    let find = |type_: &str, status: &str| api::member_pod::condition(pod, type_, status);
     // A kubelet writes both conditions together. For a silent node, Kubernetes changes only `Ready`.
     let is_marked = find("ContainersReady", "True").is_some()
         && find("Ready", "False").is_some_and(|it| it.reason.as_deref() != Some("ReadinessGatesNotReady"));

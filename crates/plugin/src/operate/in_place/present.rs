@@ -28,7 +28,7 @@ pub(super) fn ensure_savable(cluster: &PostgresCluster) -> Result<()> {
     let name = cluster.name_any();
     ensure_running(cluster)?;
     if !members::accepts_writes(cluster) {
-        let why = members::condition(cluster, types::READY).map_or("it has no status", |it| &it.message);
+        let why = cluster.condition(types::READY).map_or("it has no status", |it| &it.message);
         bail!(
             "{name} accepts no writes ({why}), so it cannot archive its present data; repair it, {OR_GIVE_UP}"
         );

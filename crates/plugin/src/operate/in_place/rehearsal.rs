@@ -16,7 +16,6 @@ use serde_json::json;
 use super::journal::{Journal, Stage, deletion_of};
 use super::original::{self, Original};
 use super::{is_deleted, is_made_for, pods, source, volumes};
-use crate::members;
 use crate::operate::follow::Progress;
 use crate::operate::restore;
 use crate::rights::{CallError, Right};
@@ -57,8 +56,7 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
             bail!("the rehearsal has failed: {why}; if the cause is a changed collation, {OR_KEEP_INDEXES}")
         }
         Progress::Done(_) | Progress::Doubtful(_) => {
-            let restored =
-                members::condition(&temporary, types::RESTORED).context("the rehearsal has no result")?;
+            let restored = temporary.condition(types::RESTORED).context("the rehearsal has no result")?;
             // The operator gives this reason only if it has no other doubt, but also at the end of the archive.
             let end = temporary.status.as_ref().and_then(|it| it.restored.as_ref()?.end);
             let only_collations_differ =

@@ -11,7 +11,6 @@ use serde_json::json;
 use super::journal::{Journal, Request, Stage};
 use super::original::{list_claims, read_lease};
 use super::{is_deleted, is_made_for, manifest};
-use crate::members;
 use crate::operate::follow::Progress;
 use crate::operate::restore;
 use crate::rights::Right;
@@ -69,8 +68,8 @@ pub(super) async fn follow(journal: &mut Journal) -> Result<Progress> {
         );
     };
     let is_restored = cluster.status.as_ref().is_some_and(|it| it.restored.is_some());
-    let is_overtaken = members::condition(&cluster, types::RESTORE_SKIPPED)
-        .is_some_and(|it| it.reason == reasons::CHANGED_LATER);
+    let is_overtaken =
+        cluster.condition(types::RESTORE_SKIPPED).is_some_and(|it| it.reason == reasons::CHANGED_LATER);
     if is_overtaken || (is_restored && journal.state.is_target_changed) {
         // The next command then differs from this restore, so it finishes it and begins its own.
         journal.state.request = Request::default();
@@ -141,8 +140,8 @@ pub(super) async fn tidy(journal: &mut Journal) -> Result<Progress> {
     if is_marked {
         return Ok(Progress::Step(format!("giving {name} its former spec")));
     }
-    let restored = members::condition(&cluster, types::RESTORED)
-        .context("the cluster does not say what it has restored")?;
+    let restored =
+        cluster.condition(types::RESTORED).context("the cluster does not say what it has restored")?;
     journal.delete().await?;
     let text = format!(
         "{name} is restored: {}. {AFTERWARDS}. The former backups stay in their directory, where nothing \

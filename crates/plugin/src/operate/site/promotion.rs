@@ -15,7 +15,7 @@ use crate::connection::Connection;
 use crate::operate::follow::{Progress, StallWatch};
 use crate::operate::requests::{current_epoch, make_way, new_leader, progress, send_and_follow};
 use crate::outcome::Outcome;
-use crate::{cli, members, terminal};
+use crate::{cli, terminal};
 
 /// How long a site that already accepts writes may take to report where its notice is.
 const REPORT_PATIENCE: Duration = Duration::from_secs(30);
@@ -95,7 +95,7 @@ fn print_stakes(site: &SiteStatus, request: &SitePromote) {
 
 /// Warns of what makes this promotion differ from one with the manifest's spec.
 fn print_limits(cluster: &PostgresCluster) {
-    if let Some(refusal) = members::condition(cluster, types::SPEC_VALID).filter(|it| it.status == "False") {
+    if let Some(refusal) = cluster.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
         terminal::warn(&format!("the site keeps its last accepted settings, because: {}", refusal.message));
     }
 }

@@ -7,7 +7,7 @@ use api::conditions::types;
 use api::major_upgrade::{UpgradeStatus, UpgradeStep};
 use kube::ResourceExt as _;
 
-use crate::{cli, members};
+use crate::cli;
 
 /// How much longer than `maxPause` the proxy should hold its sessions.
 const START_ALLOWANCE: Duration = Duration::from_secs(10);
@@ -65,7 +65,7 @@ fn warn_of_short_hold(cluster: &PostgresCluster) -> Option<String> {
 
 fn after_upgrade(cluster: &PostgresCluster, upgrade: &UpgradeStatus) -> Vec<String> {
     let pause = upgrade.pause_ms.map(|it| format!("writes paused for {}", seconds(it)));
-    let backup = members::condition(cluster, types::BACKUP_HEALTHY).filter(|it| it.status != "True");
+    let backup = cluster.condition(types::BACKUP_HEALTHY).filter(|it| it.status != "True");
     pause
         .into_iter()
         .chain(upgrade.indexes_to_rebuild.iter().map(|it| format!("rebuild at once: {it}")))

@@ -91,8 +91,7 @@ pub(super) fn find(
     }
     // Such a spec is accepted only with a key that an earlier release has generated, and the message says how to save it.
     if cluster.spec.backup.as_ref().is_some_and(|backup| backup.store_without_key().is_some())
-        && let Some(accepted) =
-            members::condition(cluster, types::SPEC_VALID).filter(|it| it.status == "True")
+        && let Some(accepted) = cluster.condition(types::SPEC_VALID).filter(|it| it.status == "True")
     {
         add("Backup key", accepted.message.clone(), false);
     }

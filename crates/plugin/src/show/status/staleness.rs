@@ -14,7 +14,7 @@ pub(super) fn find_contradiction(
     shown: &[Member],
     evidence: Evidence<'_>,
 ) -> Option<String> {
-    let (status, ready) = (cluster.status.as_ref()?, members::condition(cluster, types::READY)?);
+    let (status, ready) = (cluster.status.as_ref()?, cluster.condition(types::READY)?);
     let serving = evidence.serving_member();
     if ready.status != "True" {
         let serving = serving.filter(|_| ready.reason == reasons::NO_MASTER)?;
