@@ -58,9 +58,10 @@ pub(crate) use extensions::{EXTENSIONS, lacks_preload};
 pub(crate) use registry::REGISTRY_ROLE;
 pub(crate) use search_path::DEFAULT_PATH;
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum ObjectKind {
+    #[default]
     Role,
     Database,
 }

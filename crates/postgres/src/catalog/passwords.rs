@@ -54,30 +54,21 @@ impl<'a> Account<'a> {
 }
 
 /// Why a login with the Secret's password fails.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Difference {
+    #[error("the role was dropped or renamed")]
     NoRole,
+    #[error("the role's password was removed by SQL")]
     NoPassword,
     /// The role has another password.
+    #[error("the role's password was changed by SQL")]
     Changed,
     /// The password is stored as an MD5 hash, which SCRAM cannot use.
+    #[error("the role's password was changed by SQL and is stored as an MD5 hash, which SCRAM refuses")]
     Md5,
     /// The password is correct, but `VALID UNTIL` has passed.
+    #[error("the role's password has expired (VALID UNTIL)")]
     Expired,
-}
-
-impl fmt::Display for Difference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
-            Self::NoRole => "the role was dropped or renamed",
-            Self::NoPassword => "the role's password was removed by SQL",
-            Self::Changed => "the role's password was changed by SQL",
-            Self::Md5 => {
-                "the role's password was changed by SQL and is stored as an MD5 hash, which SCRAM refuses"
-            }
-            Self::Expired => "the role's password has expired (VALID UNTIL)",
-        })
-    }
 }
 
 /// An account's current password, and the last password that was applied from the account's Secret.

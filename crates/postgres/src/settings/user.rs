@@ -70,15 +70,7 @@ impl UserParameters {
                 return Err(UserParametersError::Library(library.clone()));
             }
         }
-        Ok(Self {
-            parameters: checked,
-            preload,
-            retention: None,
-            derived: BTreeMap::new(),
-            decodes: false,
-            has_own_file_system: false,
-            images: ExtensionImages::default(),
-        })
+        Ok(Self { parameters: checked, preload, ..Self::default() })
     }
 
     /// Adds defaults that depend on the size of the volume.

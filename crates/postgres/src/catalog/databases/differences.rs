@@ -4,7 +4,6 @@
 //! Tested by `tests/servers/databases/edits.rs` and `tests/servers/databases/groups.rs`.
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use super::registry::Registry;
 use super::role::attributes::{Attribute, read_attributes};
@@ -15,48 +14,34 @@ use crate::server::session::Session;
 const WHAT: &str = "compare rights with the manifest";
 
 /// `Display` gives the advice.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Difference {
+    #[error(
+        "the role has {on} although the spec says otherwise; the next edit of the spec changes that, as \
+         does ALTER ROLE {role:?} {off}; to keep it, correct the field",
+        on = .attribute.keywords().0, off = .attribute.keywords().1
+    )]
     DeniedAttribute { role: String, attribute: Attribute },
+    #[error(
+        "the role is no member of {group:?}, which SQL has revoked or dropped; remove it from spec.memberOf, \
+         and add it again if you want it"
+    )]
     NoMember { group: String },
+    #[error(
+        "the role can still join and pass on {made:?}, which it has created; run REVOKE {made:?} FROM {role:?} \
+         CASCADE, or list it in spec.adminOf"
+    )]
     AdministersOwnRole { role: String, made: String },
+    #[error(
+        "the role {role:?} still has rights that the spec no longer gives; it loses them once Ready is True, or \
+         after the next edit of the spec"
+    )]
     NotWithdrawn { role: String },
+    #[error(
+        "the tables belong to {former:?}, and the owner {owner:?} has no rights on them; to move them, write \
+         `owner: {former}`, wait for Ready, and then write `owner: {owner}` again"
+    )]
     OwnerLockedOut { owner: String, former: String },
-}
-
-impl fmt::Display for Difference {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::DeniedAttribute { role, attribute } => {
-                let (on, off) = attribute.keywords();
-                write!(
-                    f,
-                    "the role has {on} although the spec says otherwise; the next edit of the spec changes that, as \
-                     does ALTER ROLE {role:?} {off}; to keep it, correct the field"
-                )
-            }
-            Self::NoMember { group } => write!(
-                f,
-                "the role is no member of {group:?}, which SQL has revoked or dropped; remove it from spec.memberOf, \
-                 and add it again if you want it"
-            ),
-            Self::AdministersOwnRole { role, made } => write!(
-                f,
-                "the role can still join and pass on {made:?}, which it has created; run REVOKE {made:?} FROM {role:?} \
-                 CASCADE, or list it in spec.adminOf"
-            ),
-            Self::NotWithdrawn { role } => write!(
-                f,
-                "the role {role:?} still has rights that the spec no longer gives; it loses them once Ready is True, or \
-                 after the next edit of the spec"
-            ),
-            Self::OwnerLockedOut { owner, former } => write!(
-                f,
-                "the tables belong to {former:?}, and the owner {owner:?} has no rights on them; to move them, write \
-                 `owner: {former}`, wait for Ready, and then write `owner: {owner}` again"
-            ),
-        }
-    }
 }
 
 pub async fn read_role_differences(

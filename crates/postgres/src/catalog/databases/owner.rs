@@ -10,7 +10,6 @@ mod policies;
 mod role_settings;
 
 use std::collections::BTreeSet;
-use std::fmt;
 
 use super::grants::revocations::revoke_from_owners;
 use super::grants::{check_grantees, update_grants};
@@ -29,29 +28,22 @@ use role_settings::{copy_settings, search_path_statements};
 const WHAT: &str = "change the owner of a database";
 
 /// Why the objects of a database's former owner are not moved.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum OwnerObstacle {
+    #[error("the role {0:?} is not known to be of this namespace")]
     OtherNamespace(String),
     /// Views, triggers and index expressions would run with the rights of the privileged role, or without them.
+    #[error("the role {0:?} is privileged")]
     Privileged(String),
     /// Whoever may call such a function would get the rights of the new owner.
+    #[error("the function {0} is SECURITY DEFINER")]
     SecurityDefiner(String),
     /// An edit back would move those objects as well.
+    #[error("the role {0:?} owns objects in the database already")]
     OwnsObjects(String),
     /// Their locks would leave too few for the applications, and for the standbys, which replay them.
+    #[error("they need over half of the free lock table")]
     TooManyObjects,
-}
-
-impl fmt::Display for OwnerObstacle {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::OtherNamespace(role) => write!(f, "the role {role:?} is not known to be of this namespace"),
-            Self::Privileged(role) => write!(f, "the role {role:?} is privileged"),
-            Self::SecurityDefiner(function) => write!(f, "the function {function} is SECURITY DEFINER"),
-            Self::OwnsObjects(role) => write!(f, "the role {role:?} owns objects in the database already"),
-            Self::TooManyObjects => f.write_str("they need over half of the free lock table"),
-        }
-    }
 }
 
 /// `session` must be connected to the database. If `former` has no objects there, nothing is refused.

@@ -30,7 +30,7 @@ pub(super) struct Registry {
     role_exists: bool,
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[expect(clippy::struct_excessive_bools, reason = "independent fields of a stored format")]
 pub(super) struct RegistryEntry {
     pub(super) kind: ObjectKind,
@@ -132,36 +132,7 @@ pub(super) struct HeldEntry {
 
 impl RegistryEntry {
     pub(super) fn new(kind: ObjectKind, name: &str, oid: Option<u32>) -> Self {
-        Self {
-            kind,
-            name: name.to_owned(),
-            namespace: None,
-            oid,
-            login: None,
-            password: None,
-            member_of: BTreeSet::new(),
-            createdb: false,
-            replication: false,
-            createrole: false,
-            bypassrls: false,
-            noinherit: false,
-            grant_schemas: BTreeMap::new(),
-            connecting: BTreeSet::new(),
-            connection_limit: None,
-            parameters: Parameters::new(),
-            owner: None,
-            grants: BTreeMap::new(),
-            inherited: false,
-            begun: BTreeMap::new(),
-            has_set_search_path: false,
-            generation: None,
-            denied: BTreeSet::new(),
-            admin_of: BTreeSet::new(),
-            group_oids: BTreeMap::new(),
-            has_team_groups: false,
-            schema_oids: None,
-            standing: None,
-        }
+        Self { kind, name: name.to_owned(), oid, ..Self::default() }
     }
 
     /// Whether the resource has been edited. What an earlier agent has left unapplied does not count.
