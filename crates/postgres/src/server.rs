@@ -23,7 +23,6 @@ use std::path::PathBuf;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::command::environment;
 use crate::command::{procfs, rewind};
 use crate::files::binaries::Binaries;
 use crate::files::durable::{self, DurableError};
@@ -77,10 +76,6 @@ impl StartCommand {
         argument.push(crate::settings::commit_guard::main_file(layout));
         self.args.push(argument);
         self
-    }
-
-    pub fn environment(&self) -> Vec<(OsString, OsString)> {
-        environment::server_environment(std::env::vars_os(), &self.program)
     }
 }
 

@@ -14,8 +14,6 @@ pub struct WalsenderRow {
     /// The role that the standby logged in as; `None` if PostgreSQL does not show it.
     pub role: Option<String>,
     pub application_name: String,
-    /// The client's IP address; `None` for a connection over the Unix socket.
-    pub address: Option<String>,
     /// `startup`, `catchup`, `streaming`, `backup`, `stopping`.
     pub state: String,
     /// The last position that was sent to the standby; `None` if unknown.
@@ -63,7 +61,7 @@ pub fn member_of(name: &str) -> Option<Incarnation> {
 pub async fn walsenders(session: &Session) -> Result<Vec<WalsenderRow>, SqlError> {
     const WHAT: &str = "list the walsenders";
     const QUERY: &str = "\
-SELECT pid, usename::text, application_name, host(client_addr), state,
+SELECT pid, usename::text, application_name, state,
        sent_lsn::text, flush_lsn::text, replay_lsn::text, (extract(epoch FROM replay_lag) * 1000)::int8
   FROM pg_stat_replication WHERE application_name <> 'matriarch' ORDER BY pid";
     let mut found = Vec::new();
@@ -72,12 +70,11 @@ SELECT pid, usename::text, application_name, host(client_addr), state,
             pid: column(WHAT, &row, 0)?,
             role: column(WHAT, &row, 1)?,
             application_name: column::<Option<String>>(WHAT, &row, 2)?.unwrap_or_default(),
-            address: column(WHAT, &row, 3)?,
-            state: column::<Option<String>>(WHAT, &row, 4)?.unwrap_or_default(),
-            sent: lsn_column(WHAT, &row, 5)?,
-            flushed: lsn_column(WHAT, &row, 6)?,
-            replayed: lsn_column(WHAT, &row, 7)?,
-            replay_lag_millis: column::<Option<i64>>(WHAT, &row, 8)?
+            state: column::<Option<String>>(WHAT, &row, 3)?.unwrap_or_default(),
+            sent: lsn_column(WHAT, &row, 4)?,
+            flushed: lsn_column(WHAT, &row, 5)?,
+            replayed: lsn_column(WHAT, &row, 6)?,
+            replay_lag_millis: column::<Option<i64>>(WHAT, &row, 7)?
                 .and_then(|millis| millis.try_into().ok()),
         });
     }
@@ -119,7 +116,6 @@ mod tests {
             pid: 1,
             role: role.map(str::to_owned),
             application_name: application_name.to_owned(),
-            address: None,
             state: "streaming".to_owned(),
             sent: None,
             flushed: None,

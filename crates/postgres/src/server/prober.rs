@@ -64,8 +64,6 @@ pub struct ObservedPrimary {
     pub flushed: Lsn,
     /// The result of `SHOW synchronous_standby_names`, which may not be in effect yet (§4 step 7a).
     pub names_shown: String,
-    /// The number of client sessions, without the agent's.
-    pub clients: i64,
     pub walsenders: Vec<WalsenderRow>,
 }
 
@@ -94,8 +92,6 @@ SELECT pg_is_in_recovery(),
        (pg_control_checkpoint()).timeline_id::bigint,
        CASE WHEN NOT pg_is_in_recovery() THEN pg_current_wal_flush_lsn()::text END,
        current_setting('synchronous_standby_names'),
-       (SELECT count(*) FROM pg_stat_get_activity(NULL)
-         WHERE backend_type = 'client backend' AND application_name <> 'matriarch'),
        (extract(epoch FROM clock_timestamp() - r.last_msg_receipt_time) * 1000000)::bigint,
        r.pid
   FROM (VALUES (1)) AS one LEFT JOIN pg_stat_wal_receiver AS r ON true";
@@ -187,11 +183,11 @@ impl Prober {
                 timeline: replay,
                 received: lsn_column(WHAT, &row, 2)?,
                 // `micros` is negative if the clock was set back.
-                heard_ago: column::<Option<i64>>(WHAT, &row, 14)?
+                heard_ago: column::<Option<i64>>(WHAT, &row, 13)?
                     .map(|micros| Duration::from_micros(u64::try_from(micros).unwrap_or(0))),
                 replayed: lsn_column(WHAT, &row, 3)?,
                 streaming,
-                receiver: column(WHAT, &row, 15)?,
+                receiver: column(WHAT, &row, 14)?,
                 received_timeline,
                 upstream_host: column(WHAT, &row, 7)?,
                 has_upstream: column(WHAT, &row, 8)?,
@@ -210,7 +206,6 @@ impl Prober {
             control_timeline: timeline(column(WHAT, &row, 10)?)?,
             flushed,
             names_shown: column(WHAT, &row, 12)?,
-            clients: column(WHAT, &row, 13)?,
             walsenders: walsenders(session).await?,
         })))
     }

@@ -140,7 +140,7 @@ impl PgMember {
         let child = tokio::process::Command::new(&command.program)
             .args(&command.args)
             .env_clear()
-            .envs(command.environment())
+            .envs(postgres::command::environment::server_environment(std::env::vars_os(), &command.program))
             .envs(self.lab.locales())
             .stdin(std::process::Stdio::null())
             .stderr(log)
