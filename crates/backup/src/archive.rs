@@ -30,9 +30,7 @@ impl PgBackRest {
 
     /// The archived segments in the directory that `segment` belongs in, which covers 4 GiB of one timeline.
     pub async fn archived_beside(&self, info: &Info, segment: &str) -> Result<BTreeSet<String>, Error> {
-        let directory = segment.get(..DIRECTORY_NAME).unwrap_or(segment);
-        let names = self.list_directory(&format!("{}/{directory}", archive_directory(info))).await?;
-        Ok(names.iter().filter_map(|name| segment_of(name)).collect())
+        Ok(self.segments_beside(info, segment).await?.into_keys().collect())
     }
 
     /// The last archived segment of each of these timelines that has one.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 
 use crate::archive::{DIRECTORY_NAME, archive_directory, segment_of};
+use crate::directory::is_hex;
 use crate::{Error, Info, PgBackRest};
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,8 +26,7 @@ impl ArchivedSegment {
 impl PgBackRest {
     /// The directories of the archive. Each is named like the beginning of its segments.
     pub async fn segment_directories(&self, info: &Info) -> Result<BTreeSet<String>, Error> {
-        let is_directory =
-            |name: &String| name.len() == DIRECTORY_NAME && name.bytes().all(|it| it.is_ascii_hexdigit());
+        let is_directory = |name: &String| is_hex(name, DIRECTORY_NAME);
         Ok(self.list_directory(&archive_directory(info)).await?.into_iter().filter(is_directory).collect())
     }
 

@@ -117,8 +117,7 @@ impl ImportPlan {
 }
 
 async fn remove_work_files(layout: &Layout) -> Result<(), DurableError> {
-    let work = layout.import_work();
-    durable::run_off_thread(&work.clone(), move || durable::remove_tree(&work).map(drop)).await
+    crate::files::off_thread::remove_tree(layout.import_work()).await.map(drop)
 }
 
 /// Escapes control characters, so that a text from the source cannot forge a line or steer a terminal.

@@ -72,8 +72,7 @@ pub async fn fetch_clone(
     mut progress: impl FnMut(CopyProgress),
 ) -> Result<(), CloneError> {
     let fresh = layout.unfinished_data();
-    let leftover = fresh.clone();
-    durable::run_off_thread(&fresh, move || durable::remove_tree(&leftover)).await?;
+    off_thread::remove_tree(fresh.clone()).await?;
     let flushes_at_once = is_own_file_system(layout);
     let program = PgProgram::new(binaries.program("pg_basebackup"))
         .arg_if(flushes_at_once, "--no-sync")
@@ -203,8 +202,7 @@ pub async fn remove_replaced(layout: &Layout) -> Result<(), DurableError> {
 
 /// Removes what a crash in [`remove_replaced`] has left, which can be as large as the database.
 pub async fn finish_interrupted_removal(layout: &Layout) -> Result<(), DurableError> {
-    let replaced = layout.replaced_data();
-    durable::run_off_thread(&replaced.clone(), move || durable::remove_tree(&replaced)).await.map(drop)
+    off_thread::remove_tree(layout.replaced_data()).await.map(drop)
 }
 
 fn run_time(work: Option<ProcessWork>) -> Option<u64> {

@@ -86,8 +86,7 @@ impl Initdb {
             }
         }
         let fresh = layout.unfinished_data();
-        let leftover = fresh.clone();
-        durable::run_off_thread(&fresh, move || durable::remove_tree(&leftover)).await?;
+        crate::files::off_thread::remove_tree(fresh.clone()).await?;
         let program = PgProgram::new(binaries.program("initdb")).option("-D", &fresh).like_server();
         let program = self.arguments(binaries.major()).into_iter().fold(program, PgProgram::arg);
         program.run(timeout, |line| tracing::debug!(line, "initdb")).await?;

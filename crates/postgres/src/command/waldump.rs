@@ -273,12 +273,7 @@ impl WalReader {
         // With `--stats`, `pg_waldump` prints only a summary, so it is as fast as the disk. There may be any
         // amount of WAL to read, so `timeout` limits only the time without progress.
         let Some(program) = self.program(timeline, from, Some("--stats")).await? else { return Ok(None) };
-        let finished = program.run_to_any_end(|pid| Sample::of_program(pid, timeout), |_| {}).await?;
-        if !finished.status.success() && !is_end_of_log(&finished.stderr) {
-            let (status, stderr) = (finished.status, finished.stderr);
-            return Err(ProgramError::Failed { program: program.name(), status, stderr }.into());
-        }
-        Ok(parse_range(&String::from_utf8_lossy(&finished.stdout)))
+        Ok(parse_range(&read_output(&program, timeout).await?))
     }
 
     /// Builds the `pg_waldump` command that reads all consecutive segment files, starting at `from`. `None`
@@ -423,7 +418,17 @@ impl WalReader {
     }
 }
 
-pub(crate) fn is_end_of_log(stderr_text: &str) -> bool {
+/// What `pg_waldump` prints. Reaching the end of the WAL is no failure.
+pub(crate) async fn read_output(program: &PgProgram, patience: Duration) -> Result<String, ProgramError> {
+    let ended = program.run_to_any_end(|pid| Sample::of_program(pid, patience), |_| {}).await?;
+    if !ended.status.success() && !is_end_of_log(&ended.stderr) {
+        let (status, stderr) = (ended.status, ended.stderr);
+        return Err(ProgramError::Failed { program: program.name(), status, stderr });
+    }
+    Ok(String::from_utf8_lossy(&ended.stdout).into_owned())
+}
+
+fn is_end_of_log(stderr_text: &str) -> bool {
     [
         "could not find a valid record after",
         "error in WAL record at",

@@ -13,7 +13,7 @@ use ha::{Lsn, Timeline};
 use tokio::time::Instant;
 
 use crate::command::stall::{Sample, Stalled, poll_interval, run_unless_stalled};
-use crate::server::session::{Session, SqlError, lsn_column};
+use crate::server::session::{Session, SqlError};
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Promoted {
@@ -106,16 +106,12 @@ pub async fn in_recovery(session: &Session) -> Result<bool, SqlError> {
 
 /// The flush position of a primary. It advances even if no standby acknowledges anything (P10).
 pub async fn flush_position(session: &Session) -> Result<Lsn, SqlError> {
-    const WHAT: &str = "read the flush position";
-    let row = session.row(WHAT, "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
-    lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
+    session.lsn("read the flush position", "SELECT pg_current_wal_flush_lsn()::text").await
 }
 
 /// Completes the current WAL segment, so that it can be archived. Returns where the WAL in it ends.
 pub async fn switch_segment(session: &Session) -> Result<Lsn, SqlError> {
-    const WHAT: &str = "switch to a new WAL segment";
-    let row = session.row(WHAT, "SELECT pg_switch_wal()::text", &[]).await?;
-    lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
+    session.lsn("switch to a new WAL segment", "SELECT pg_switch_wal()::text").await
 }
 
 /// Writes and flushes a WAL record, and returns a position at or after its end. After a start as primary, the

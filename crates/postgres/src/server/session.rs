@@ -310,6 +310,12 @@ impl Session {
         self.run_with_timeout(what, self.client.prepare(sql)).await
     }
 
+    /// The WAL position that `sql` returns as text.
+    pub(crate) async fn lsn(&self, what: &'static str, sql: &'static str) -> Result<ha::Lsn, SqlError> {
+        let lsn = lsn_column(what, &self.row(what, sql, &[]).await?, 0)?;
+        lsn.ok_or_else(|| SqlError::Answer { what, value: "NULL".to_owned() })
+    }
+
     /// The first column of exactly one row.
     pub async fn value<T>(
         &self,

@@ -140,8 +140,7 @@ pub async fn switch_directories(layout: &Layout, system_identifier: u64) -> Resu
 
 /// Removes the directory that [`switch_directories`] has put aside, which takes long if it has much WAL.
 pub async fn remove_former(layout: &Layout) -> Result<(), UpgradeError> {
-    let former = layout.former_data();
-    durable::run_off_thread(layout.volume(), move || durable::remove_tree(&former)).await?;
+    crate::files::off_thread::remove_tree(layout.former_data()).await?;
     Ok(())
 }
 

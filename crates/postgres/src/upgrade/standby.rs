@@ -41,11 +41,10 @@ pub async fn prove(layout: &Layout, stop: Position) -> Result<Proof, UpgradeErro
 }
 
 async fn replay_beyond(session: &Session, start: Lsn) -> Result<(), UpgradeError> {
-    const WHAT: &str = "read the replay position";
     let mut detector = StallDetector::default();
     loop {
-        let row = session.row(WHAT, "SELECT pg_last_wal_replay_lsn()::text", &[]).await?;
-        let replayed = lsn_column(WHAT, &row, 0)?.ok_or_else(|| null(WHAT))?;
+        let replayed =
+            session.lsn("read the replay position", "SELECT pg_last_wal_replay_lsn()::text").await?;
         if replayed > start {
             return Ok(());
         }
@@ -66,13 +65,10 @@ async fn read_control_file(session: &Session) -> Result<Proof, SqlError> {
         system_identifier: column::<i64>(WHAT, &row, 0)?.cast_unsigned(),
         checkpoint: Position {
             timeline: Timeline(column::<i32>(WHAT, &row, 1)?.cast_unsigned()),
-            lsn: lsn_column(WHAT, &row, 2)?.ok_or_else(|| null(WHAT))?,
+            lsn: lsn_column(WHAT, &row, 2)?
+                .ok_or_else(|| SqlError::Answer { what: WHAT, value: "NULL".to_owned() })?,
         },
     })
-}
-
-fn null(what: &'static str) -> SqlError {
-    SqlError::Answer { what, value: "NULL".to_owned() }
 }
 
 /// Removes what an unfinished attempt has left, and returns where the leader's archive belongs.

@@ -11,8 +11,7 @@ use std::time::Duration;
 use ha::{Lsn, Timeline};
 
 use crate::command::program::{PgProgram, ProgramError};
-use crate::command::stall::Sample;
-use crate::command::waldump::{WalRecord, is_end_of_log, parse_record};
+use crate::command::waldump::{WalRecord, parse_record, read_output};
 use crate::files::binaries::Binaries;
 use crate::server::session::{Session, SqlError, column};
 use crate::wal::SegmentSize;
@@ -91,16 +90,7 @@ impl WalSearch<'_> {
             program = program.option(name, value);
         }
         let [first, last] = [from, Lsn(to.0 - 1)].map(|lsn| self.segment.file_name(self.timeline, lsn));
-        let program = program.arg(first).arg(last);
-        let ended = program.run_to_any_end(|pid| Sample::of_program(pid, STALL_TIMEOUT), |_| {}).await?;
-        if !ended.status.success() && !is_end_of_log(&ended.stderr) {
-            return Err(ProgramError::Failed {
-                program: program.name(),
-                status: ended.status,
-                stderr: ended.stderr,
-            });
-        }
-        let output = String::from_utf8_lossy(&ended.stdout);
+        let output = read_output(&program.arg(first).arg(last), STALL_TIMEOUT).await?;
         Ok(output.lines().filter_map(|line| parse_record(line, self.segment)).collect())
     }
 }

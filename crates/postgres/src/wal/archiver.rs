@@ -19,7 +19,7 @@ use crate::command::deadline::Deadline;
 use crate::command::procfs;
 use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
-use crate::server::session::{Session, SqlError, column, lsn_column};
+use crate::server::session::{Session, SqlError, column};
 use crate::server::signal;
 use crate::settings::reload::{ReloadError, reload};
 use crate::settings::{ArchiveMode, ServerSettings, ServerSettingsError};
@@ -148,9 +148,7 @@ pub async fn is_marked_archived(layout: &Layout, file: &str) -> std::io::Result<
 
 /// The position at which a primary inserts its next WAL record. Every finished segment lies before it.
 pub async fn insert_position(session: &Session) -> Result<Lsn, SqlError> {
-    const WHAT: &str = "read the insert position";
-    let row = session.row(WHAT, "SELECT pg_current_wal_insert_lsn()::text", &[]).await?;
-    lsn_column(WHAT, &row, 0)?.ok_or(SqlError::Answer { what: WHAT, value: "NULL".to_owned() })
+    session.lsn("read the insert position", "SELECT pg_current_wal_insert_lsn()::text").await
 }
 
 /// Returns the archiver's process id and whether it is idle. The list is empty if no archiver runs.

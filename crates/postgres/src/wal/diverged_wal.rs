@@ -107,6 +107,5 @@ pub async fn discard(layout: &Layout, kept: &KeptDirectory) -> Result<(), Durabl
 
 /// Removes what an interrupted [`discard`] has left.
 pub async fn finish_discarding(layout: &Layout) -> Result<(), DurableError> {
-    let path = layout.diverged_wal().join(DISCARDED);
-    durable::run_off_thread(&path.clone(), move || durable::remove_tree(&path).map(drop)).await
+    crate::files::off_thread::remove_tree(layout.diverged_wal().join(DISCARDED)).await.map(drop)
 }
