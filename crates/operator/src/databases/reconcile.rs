@@ -168,7 +168,7 @@ impl Round<'_> {
         }
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
         let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, &cluster.spec));
-        let Some(address) = address.filter(|_| oldest_agent.is_some()) else {
+        let Some(address) = address.filter(|_| pinned.is_some()) else {
             let why = format!("the cluster {name} is not set up yet; its conditions say what it waits for");
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));

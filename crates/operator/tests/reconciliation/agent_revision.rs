@@ -19,6 +19,7 @@ use crate::common::{
     with_spec,
 };
 
+mod held;
 mod proxies;
 
 const OLD_IMAGE: &str = "registry.test/matriarch:0";

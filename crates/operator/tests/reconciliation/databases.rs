@@ -448,3 +448,19 @@ async fn a_role_that_was_not_passed_on_for_a_while_comes_back_with_the_same_veri
     server.reconcile().await;
     assert_eq!(server.wanted().roles, before);
 }
+
+#[tokio::test]
+async fn a_role_waits_while_its_cluster_is_held() {
+    let (server, key) = (shop(), "postgresroles/new");
+    server.settle().await;
+    let before = server.wanted();
+    server.set_agents(AgentRevision(4));
+    server.put(key, json!({"spec": {"cluster": {"name": "pg"}}}));
+    server.reconcile().await;
+    assert_eq!(server.ready(key).0, "AgentTooOld");
+    assert_eq!((server.wanted(), server.get("secrets/new-login")), (before, None));
+
+    server.set_agents(AgentRevision::PREVIOUS);
+    server.settle().await;
+    assert_eq!(server.ready(key).0, "Applied");
+}

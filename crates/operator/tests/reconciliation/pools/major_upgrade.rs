@@ -184,7 +184,8 @@ fn consent_needs_a_window_no_obstacle_and_a_digest_without_an_attempt() {
 #[test]
 fn an_old_agent_is_not_stopped_amid_an_upgrade() {
     let mut it = Model::prepared(&json!([]));
-    it.set_agent_revision(4);
+    let older = Choices { agent_revision: api::AgentRevision(4), ..it.stored_choices() };
+    it.objects.templates.as_mut().unwrap().data.as_mut().unwrap().extend(older.to_data());
     it.commit();
     it.edit(&json!({"instances": 0}));
     let hold = validate(&it.observe(), &defaults()).hold.unwrap();
