@@ -8,11 +8,7 @@
 //! The exception is a cluster that archives to an object store. That archive will be the only copy of its data, so
 //! its members stay until the primary has pushed its last WAL and ended, even if the namespace then stays longer.
 
-use std::{
-    collections::BTreeSet,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::BTreeSet, time::Duration};
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
@@ -26,6 +22,7 @@ use kube::{
     runtime::{WatchStreamExt as _, watcher},
 };
 use kubernetes::{CallError, Calls, delete::Deletion};
+use parking_lot::Mutex;
 
 use crate::{
     metrics::ReconcileMetrics,
@@ -80,13 +77,13 @@ async fn release_if_terminating(
     if !calls.is_namespace_terminating(namespace).await {
         return;
     }
-    let ends_pods = ending.lock().unwrap_or_else(PoisonError::into_inner).insert(namespace.to_owned());
+    let ends_pods = ending.lock().insert(namespace.to_owned());
     let reconciliation = Reconciliation::new("namespaces", namespace, None);
     if let Err(error) = reconciliation.run(metrics, Box::pin(release(calls, namespace, ends_pods))).await {
         tracing::warn!(namespace, error = error.message(), "the deletion of this namespace may be delayed");
     }
     if ends_pods {
-        ending.lock().unwrap_or_else(PoisonError::into_inner).remove(namespace);
+        ending.lock().remove(namespace);
     }
 }
 

@@ -7,7 +7,6 @@ use std::{
     collections::HashMap,
     fmt::Debug,
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    sync::{Mutex, PoisonError},
 };
 
 use api::{PostgresCluster, names::labels};
@@ -27,6 +26,7 @@ use kube::{
     runtime::{Controller, reflector::ObjectRef, watcher},
 };
 use kubernetes::Guarded;
+use parking_lot::Mutex;
 
 /// With `Guarded`, one unparsable PostgresCluster does not break the watch for all clusters.
 pub type Root = Guarded<PostgresCluster>;
@@ -97,8 +97,7 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
             serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
             let written = hasher.finish();
             let key = lease.uid().unwrap_or_default();
-            let before =
-                lease_hashes.lock().unwrap_or_else(PoisonError::into_inner).insert(key, (now, written));
+            let before = lease_hashes.lock().insert(key, (now, written));
             let renewed = before.is_some_and(|before| before.0 == now && before.1 != written);
             (!renewed).then(|| cluster_of(&lease)).flatten()
         },

@@ -8,11 +8,11 @@
 use std::{
     collections::HashMap,
     hash::{DefaultHasher, Hash as _, Hasher as _},
-    sync::{Mutex, PoisonError},
 };
 
 use kube::ResourceExt as _;
 use kubernetes::{Calls, FieldManager, Object};
+use parking_lot::Mutex;
 
 use super::error::ApplyError;
 use crate::{
@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The hash of the content that was applied to an object, and the object's version afterwards.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 struct LastApply {
     content: u64,
     version: String,
@@ -63,7 +63,7 @@ impl Applier {
         if let Some(there) = there {
             check_owner(cluster, &there)?;
             let version = version_of(&there);
-            if self.last_apply(&key) == Some(LastApply { content, version }) {
+            if self.last.lock().get(&key) == Some(&LastApply { content, version }) {
                 return Ok(there);
             }
         } else if object.meta().resource_version.is_some() {
@@ -73,13 +73,9 @@ impl Applier {
         let applied = self.calls.apply(FieldManager::OPERATOR, object).await;
         let applied = applied.map_err(|source| ApplyError::object::<K>(&name, source))?;
         let version = version_of(&applied);
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).insert(key, LastApply { content, version });
+        self.last.lock().insert(key, LastApply { content, version });
         tracing::debug!(kind, name, "applied");
         Ok(applied)
-    }
-
-    fn last_apply(&self, key: &(String, String, String)) -> Option<LastApply> {
-        self.last.lock().unwrap_or_else(PoisonError::into_inner).get(key).cloned()
     }
 }
 

@@ -28,7 +28,7 @@ impl Reconciler for BackupsContext {
         let backups = move |backup: Guarded<PostgresBackup>| {
             let backup = unreadable::or_outline(&backup)?;
             let key = (backup.namespace()?, backup.spec.cluster.name.clone());
-            of_backups.idle().remove(&key);
+            of_backups.idle.lock().remove(&key);
             Some(ObjectRef::<ClusterMetadata>::new(&key.1).within(&key.0))
         };
         Controller::new(scoped::<ClusterMetadata>(client, namespace), config.clone()).watches(

@@ -1,10 +1,6 @@
 //! Reconciles the PostgresBackups of one cluster.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
 use api::{
     PostgresBackup, PostgresCluster,
@@ -16,6 +12,7 @@ use kube::{Resource as _, ResourceExt as _, runtime::controller::Action};
 use kubernetes::{
     CallError, Calls, ErrorClass, FieldManager, Guarded, delete::Deletion, events::EventRecorder,
 };
+use parking_lot::Mutex;
 
 use super::{
     conditions::{refused, with_conditions},
@@ -47,31 +44,27 @@ pub struct BackupsContext {
     pub(super) metrics: ReconcileMetrics,
     /// The last reconciled `metadata.generation` of each idle cluster (see [`reconcile_backups`]). An idle
     /// cluster is skipped until its spec changes or a PostgresBackup appears.
-    idle: Mutex<HashMap<ClusterKey, Option<i64>>>,
+    pub(super) idle: Mutex<HashMap<ClusterKey, Option<i64>>>,
 }
 
 impl BackupsContext {
     pub fn new(calls: Calls, events: EventRecorder, metrics: ReconcileMetrics) -> Self {
         Self { calls, events, metrics, idle: Mutex::default() }
     }
-
-    pub(super) fn idle(&self) -> MutexGuard<'_, HashMap<ClusterKey, Option<i64>>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 pub(super) async fn reconcile(cluster: &ClusterMetadata, context: &BackupsContext) -> Result<Action, Error> {
     let key = (cluster.namespace().unwrap_or_default(), cluster.name_any());
     let generation = cluster.meta().generation;
-    if context.idle().get(&key) == Some(&generation) {
+    if context.idle.lock().get(&key) == Some(&generation) {
         return Ok(Action::await_change());
     }
     // Mark the cluster as idle before reading anything. The watch event of a new PostgresBackup clears this
     // mark. If the mark were set afterwards, a PostgresBackup created in between would be missed.
-    context.idle().insert(key.clone(), generation);
+    context.idle.lock().insert(key.clone(), generation);
     let result = with_timeout(reconcile_backups(context, &key.0, &key.1)).await;
     if !matches!(result, Ok(None)) {
-        context.idle().remove(&key);
+        context.idle.lock().remove(&key);
     }
     Ok(result?.unwrap_or_else(Action::await_change))
 }

@@ -13,6 +13,7 @@ use std::{collections::BTreeMap, sync::LazyLock};
 use api::names::{self, labels, ports};
 use k8s_openapi::{ByteString, api::core::v1::Secret};
 use kube::ResourceExt as _;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use rand::distr::{Alphanumeric, SampleString as _};
 
 use super::metadata;
@@ -380,16 +381,8 @@ pub fn bytes<'a>(data: impl IntoIterator<Item = (&'a str, String)>) -> BTreeMap<
 
 /// Encodes every byte except a URI's unreserved characters, because users choose names and passwords.
 fn percent_encode(text: &str) -> String {
-    use std::fmt::Write as _;
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
-            encoded.push(char::from(byte));
-        } else {
-            let _ = write!(encoded, "%{byte:02X}");
-        }
-    }
-    encoded
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
+    utf8_percent_encode(text, RESERVED).to_string()
 }
 
 #[cfg(test)]

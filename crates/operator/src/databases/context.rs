@@ -2,11 +2,12 @@
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::Arc,
 };
 
 use api::databases::ClusterReference;
 use kubernetes::{Calls, events::EventRecorder};
+use parking_lot::Mutex;
 
 use crate::watches::ClusterKey;
 
@@ -14,7 +15,7 @@ pub struct DatabasesContext {
     pub(super) calls: Calls,
     pub(super) events: EventRecorder,
     /// Maps a cluster to the namespaces of the roles and databases that refer to it.
-    referenced_clusters: Mutex<HashMap<ClusterKey, BTreeSet<String>>>,
+    pub(super) referenced_clusters: Mutex<HashMap<ClusterKey, BTreeSet<String>>>,
     pub(super) round_locks: RoundLocks,
 }
 
@@ -25,7 +26,7 @@ pub(super) struct RoundLocks(Mutex<HashMap<ClusterKey, Arc<tokio::sync::Mutex<()
 
 impl RoundLocks {
     pub(super) fn of(&self, namespace: &str, cluster: &str) -> Arc<tokio::sync::Mutex<()>> {
-        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut locks = self.0.lock();
         locks.retain(|_, lock| Arc::strong_count(lock) > 1);
         Arc::clone(locks.entry((namespace.to_owned(), cluster.to_owned())).or_default())
     }
@@ -36,13 +37,9 @@ impl DatabasesContext {
         Self { calls, events, referenced_clusters: Mutex::default(), round_locks: RoundLocks::default() }
     }
 
-    pub(super) fn referenced_clusters(&self) -> MutexGuard<'_, HashMap<ClusterKey, BTreeSet<String>>> {
-        self.referenced_clusters.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(super) fn note_reference(&self, namespace: String, cluster: ClusterReference) -> ClusterKey {
         let key = (cluster.namespace.unwrap_or_else(|| namespace.clone()), cluster.name);
-        self.referenced_clusters().entry(key.clone()).or_default().insert(namespace);
+        self.referenced_clusters.lock().entry(key.clone()).or_default().insert(namespace);
         key
     }
 }

@@ -75,7 +75,7 @@ impl Reconciler for DatabasesContext {
 
     /// A cluster is missing from the cache if it does not exist, or if another controller watches its namespace.
     fn reconcile_missing<'a>(&'a self, key: &'a ClusterKey) -> Option<BoxFuture<'a, Result<(), Error>>> {
-        let from = self.referenced_clusters().get(key).cloned().unwrap_or_default();
+        let from = self.referenced_clusters.lock().get(key).cloned().unwrap_or_default();
         Some(with_timeout(async move { reconcile_resources(self, &key.0, &key.1, &from).await.map(drop) }))
     }
 }

@@ -61,10 +61,12 @@ pub(super) async fn reconcile(
     //
     // Suppose that we removed the entry only at the end. We find no resources. Then a user creates one, and
     // the watch adds its namespace to the entry. Then we remove the entry, and the new resource is forgotten.
-    let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
+    let Some(from) = context.referenced_clusters.lock().remove(&key) else {
+        return Ok(Action::await_change());
+    };
     let result = with_timeout(reconcile_resources(context, &key.0, &key.1, &from)).await;
     if !matches!(result, Ok(None)) {
-        context.referenced_clusters().entry(key).or_default().extend(from);
+        context.referenced_clusters.lock().entry(key).or_default().extend(from);
     }
     Ok(result?.unwrap_or_else(Action::await_change))
 }

@@ -2,10 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use kube::ResourceExt as _;
 use kube::runtime::reflector::Store;
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
@@ -24,15 +25,15 @@ struct KnownExpiries {
 
 impl ExpiryGauge {
     pub(super) fn add(&self, clusters: Store<Root>) {
-        self.lock().caches.push(clusters);
+        self.0.lock().caches.push(clusters);
     }
 
     pub(super) fn clear(&self) {
-        *self.lock() = KnownExpiries::default();
+        *self.0.lock() = KnownExpiries::default();
     }
 
     pub(super) fn set(&self, uid: String, expiries: Vec<CertificateExpiry>) {
-        let mut known = self.lock();
+        let mut known = self.0.lock();
         // Deleted clusters are forgotten whenever the map would grow.
         if !known.by_uid.contains_key(&uid) {
             let existing: HashSet<String> =
@@ -40,10 +41,6 @@ impl ExpiryGauge {
             known.by_uid.retain(|uid, _| existing.contains(uid));
         }
         known.by_uid.insert(uid, expiries);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, KnownExpiries> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -53,7 +50,7 @@ impl TypedMetric for ExpiryGauge {
 
 impl EncodeMetric for ExpiryGauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        let known = self.lock();
+        let known = self.0.lock();
         let clusters: Vec<_> = known.caches.iter().flat_map(Store::state).collect();
         for cluster in clusters.iter().filter_map(|it| or_outline(it)).filter(|it| is_exported(it)) {
             for expiry in cluster.uid().and_then(|uid| known.by_uid.get(&uid)).into_iter().flatten() {

@@ -1,11 +1,12 @@
 //! Exports the status of each cluster from the controllers' caches, so that a deleted cluster leaves no series.
 
 use std::fmt;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use api::PostgresCluster;
 use kube::ResourceExt as _;
 use kube::runtime::reflector::Store;
+use parking_lot::Mutex;
 use prometheus_client::encoding::{EncodeMetric, MetricEncoder};
 use prometheus_client::metrics::{MetricType, TypedMetric};
 
@@ -22,11 +23,11 @@ pub(super) struct ClusterGauge(Arc<Mutex<Vec<Source>>>);
 
 impl ClusterGauge {
     pub(super) fn add(&self, clusters: Store<Root>, describe: Describe) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).push((clusters, describe));
+        self.0.lock().push((clusters, describe));
     }
 
     pub(super) fn clear(&self) {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clear();
+        self.0.lock().clear();
     }
 }
 
@@ -55,7 +56,7 @@ impl TypedMetric for ClusterGauge {
 
 impl EncodeMetric for ClusterGauge {
     fn encode(&self, mut encoder: MetricEncoder<'_>) -> fmt::Result {
-        for (store, describe) in self.0.lock().unwrap_or_else(PoisonError::into_inner).iter() {
+        for (store, describe) in &*self.0.lock() {
             let clusters = store.state();
             for cluster in clusters.iter().filter_map(|it| or_outline(it)).filter(|it| is_exported(it)) {
                 // Members can write to the status, and the encoder escapes nothing.

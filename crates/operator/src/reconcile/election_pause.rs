@@ -7,7 +7,6 @@
 
 use std::{
     collections::HashMap,
-    sync::{Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
@@ -18,6 +17,7 @@ use api::{
 use ha::{Epoch, Record};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::{CallError, Calls, pods::PodFacts, record::RecordRead};
+use parking_lot::Mutex;
 
 /// How long the operator pauses. This is enough for most elections, and for the kubelet to stop a
 /// force-deleted pod.
@@ -46,7 +46,7 @@ impl ElectionPauses {
     /// The remaining time of the cluster's pause, if it is paused. The leader must hear at once that a switchover
     /// request is withdrawn.
     pub(super) fn remaining(&self, uid: &str, has_request: bool) -> Option<Duration> {
-        let (stage, since) = *self.lock().get(uid)?;
+        let (stage, since) = *self.started.lock().get(uid)?;
         let is_withdrawn = stage == ElectionStage::Requested && !has_request;
         Some(PAUSE.saturating_sub(since.elapsed())).filter(|rest| !rest.is_zero() && !is_withdrawn)
     }
@@ -57,7 +57,7 @@ impl ElectionPauses {
             self.forget(uid);
             return None;
         };
-        let mut started = self.lock();
+        let mut started = self.started.lock();
         if started.get(uid).is_some_and(|(known, _)| *known == stage) {
             return None;
         }
@@ -66,11 +66,7 @@ impl ElectionPauses {
     }
 
     pub(super) fn forget(&self, uid: &str) {
-        self.lock().remove(uid);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, (ElectionStage, Instant)>> {
-        self.started.lock().unwrap_or_else(PoisonError::into_inner)
+        self.started.lock().remove(uid);
     }
 }
 
@@ -125,7 +121,7 @@ mod tests {
         assert!(pauses.remaining("u", false).is_some_and(|rest| rest <= PAUSE && rest > PAUSE / 2));
         assert_eq!(pauses.remaining("other", false), None);
         let long_ago = Instant::now().checked_sub(PAUSE).unwrap();
-        pauses.lock().insert("u".to_owned(), (ElectionStage::Running, long_ago));
+        pauses.started.lock().insert("u".to_owned(), (ElectionStage::Running, long_ago));
         assert_eq!(pauses.remaining("u", false), None);
         assert_eq!(
             pauses.update("u", Some(ElectionStage::Running)),

@@ -7,7 +7,7 @@ mod places;
 mod standing;
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _, stream};
@@ -15,6 +15,7 @@ use jiff::Timestamp;
 use kube::runtime::reflector::{ObjectRef, Store};
 use kube::{Api, ResourceExt as _, api::ListParams};
 use kubernetes::ErrorClass;
+use parking_lot::Mutex;
 
 use crate::config::Defaults;
 use crate::dereference::{ObservedCluster, choices::Turn};
@@ -37,7 +38,7 @@ impl UpdateQueue {
 
     pub(crate) fn ask(&self, observed: &ObservedCluster, defaults: &Defaults) -> Turn {
         let standing = Standing::of(observed, defaults);
-        self.lock().ask(id_of(&observed.cluster), standing, observed.now)
+        self.0.lock().ask(id_of(&observed.cluster), standing, observed.now)
     }
 
     /// The clusters of one controller whose turn has come. `cache` shows which have been deleted.
@@ -46,29 +47,25 @@ impl UpdateQueue {
         clusters: Api<Root>,
         cache: Store<Root>,
     ) -> impl Stream<Item = ObjectRef<Root>> + use<> {
-        self.lock().await_list();
+        self.0.lock().await_list();
         let (queue, namespace) = (self.clone(), clusters.namespace().map(str::to_owned));
         let ticks = stream::unfold((queue.clone(), Some(clusters)), |(queue, unlisted)| async move {
             if let Some(clusters) = unlisted {
                 let listed = list(&clusters).await;
-                queue.lock().expect(listed, Timestamp::now());
+                queue.0.lock().expect(listed, Timestamp::now());
             }
             tokio::time::sleep(TICK).await;
             Some(((), (queue, None)))
         });
         ticks.flat_map(move |()| {
             let is_watched = |id: &ClusterId| namespace.as_ref().is_none_or(|it| *it == id.namespace);
-            let mut places = queue.lock();
+            let mut places = queue.0.lock();
             let cached = cache.state();
             let living: HashSet<_> = cached.iter().filter_map(|it| living_id(it)).collect();
             places.retain(|id| !is_watched(id) || living.contains(id));
             let due = places.take_wakeups(is_watched, Timestamp::now());
             stream::iter(due.into_iter().map(|id| ObjectRef::new(&id.name).within(&id.namespace)))
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

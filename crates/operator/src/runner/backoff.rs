@@ -1,11 +1,9 @@
 //! Exponential backoff with jitter after failed reconciliations, tracked for each cluster.
 
-use std::{
-    collections::HashMap,
-    sync::{Mutex, PoisonError},
-    time::Duration,
-};
+use std::{collections::HashMap, time::Duration};
 
+use backon::{BackoffBuilder as _, ExponentialBackoff, ExponentialBuilder};
+use parking_lot::Mutex;
 use rand::RngExt as _;
 
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -13,22 +11,21 @@ const MAX_PAUSE: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
 pub(super) struct Backoff {
-    /// Consecutive failures, by the UID of the cluster.
-    failures: Mutex<HashMap<String, u32>>,
+    /// The coming pauses of each failing cluster, by its UID.
+    pauses: Mutex<HashMap<String, ExponentialBackoff>>,
 }
 
 impl Backoff {
     /// Counts a failure and returns the pause after it.
     pub(super) fn next_pause(&self, uid: &str) -> Duration {
-        let mut failures = self.failures.lock().unwrap_or_else(PoisonError::into_inner);
-        let count = failures.entry(uid.to_owned()).or_default();
-        let pause = FIRST_PAUSE.saturating_mul(1 << (*count).min(6)).min(MAX_PAUSE);
-        *count = count.saturating_add(1);
-        pause.mul_f64(rand::rng().random_range(0.8..1.0))
+        let series = ExponentialBuilder::new().with_min_delay(FIRST_PAUSE).with_max_delay(MAX_PAUSE);
+        let pause =
+            self.pauses.lock().entry(uid.to_owned()).or_insert(series.without_max_times().build()).next();
+        pause.unwrap_or(MAX_PAUSE).mul_f64(rand::rng().random_range(0.8..1.0))
     }
 
     pub(super) fn reset(&self, uid: &str) {
-        self.failures.lock().unwrap_or_else(PoisonError::into_inner).remove(uid);
+        self.pauses.lock().remove(uid);
     }
 }
 
