@@ -7,6 +7,7 @@
 
 use kube::{CustomResource, KubeSchema};
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 mod backup;
 mod backup_status;
@@ -341,7 +342,9 @@ fn default_instances() -> i32 {
 }
 
 /// When the kubelet pulls an image.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema, Display,
+)]
 pub enum ImagePullPolicy {
     /// At every start of a container.
     Always,
@@ -350,17 +353,6 @@ pub enum ImagePullPolicy {
     IfNotPresent,
     /// Never: the image must already be on the node.
     Never,
-}
-
-impl ImagePullPolicy {
-    /// The value of `imagePullPolicy` in a container.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Always => "Always",
-            Self::IfNotPresent => "IfNotPresent",
-            Self::Never => "Never",
-        }
-    }
 }
 
 /// Selects what happens to the volumes when the PostgresCluster is deleted.

@@ -90,6 +90,43 @@ pub(crate) fn write_object(request: &impl Serialize) -> String {
     serde_json::to_string(request).unwrap_or_default()
 }
 
+/// Implements [`Request`] for a struct that is written as a JSON object.
+macro_rules! json_request {
+    ($type:ty, $name:literal, $annotation:expr) => {
+        impl Request for $type {
+            const NAME: &'static str = $name;
+            const ANNOTATION: &'static str = $annotation;
+
+            fn parse(text: &str) -> Result<Self, RequestError> {
+                parse_object(text)
+            }
+
+            fn write(&self) -> String {
+                write_object(self)
+            }
+        }
+    };
+}
+pub(crate) use json_request;
+
+/// Implements [`Request`] for a wrapper of any text.
+macro_rules! text_request {
+    ($type:ty, $name:literal, $annotation:expr) => {
+        impl Request for $type {
+            const NAME: &'static str = $name;
+            const ANNOTATION: &'static str = $annotation;
+
+            fn parse(text: &str) -> Result<Self, RequestError> {
+                Ok(Self(text.to_owned()))
+            }
+
+            fn write(&self) -> String {
+                self.0.clone()
+            }
+        }
+    };
+}
+
 /// A planned change of leader. It expires with its epoch, so it takes effect at most once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -101,18 +138,7 @@ pub struct Switchover {
     pub to: Option<String>,
 }
 
-impl Request for Switchover {
-    const NAME: &'static str = "switchover";
-    const ANNOTATION: &'static str = labels::SWITCHOVER;
-
-    fn parse(text: &str) -> Result<Self, RequestError> {
-        parse_object(text)
-    }
-
-    fn write(&self) -> String {
-        write_object(self)
-    }
-}
+json_request!(Switchover, "switchover", labels::SWITCHOVER);
 
 /// Deletes a standby's volume claim, so that it clones the data anew. It takes effect once for that claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,18 +150,7 @@ pub struct Reclone {
     pub claim_uid: String,
 }
 
-impl Request for Reclone {
-    const NAME: &'static str = "reclone";
-    const ANNOTATION: &'static str = labels::RECLONE;
-
-    fn parse(text: &str) -> Result<Self, RequestError> {
-        parse_object(text)
-    }
-
-    fn write(&self) -> String {
-        write_object(self)
-    }
-}
+json_request!(Reclone, "reclone", labels::RECLONE);
 
 /// Forces the election of a member, although acknowledged commits may be lost. It expires with its epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -173,52 +188,19 @@ impl Request for Promote {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Restart(pub String);
 
-impl Request for Restart {
-    const NAME: &'static str = "restarted-at";
-    const ANNOTATION: &'static str = labels::RESTARTED_AT;
-
-    fn parse(text: &str) -> Result<Self, RequestError> {
-        Ok(Self(text.to_owned()))
-    }
-
-    fn write(&self) -> String {
-        self.0.clone()
-    }
-}
+text_request!(Restart, "restarted-at", labels::RESTARTED_AT);
 
 /// Replaces the certificate authority, once for each new value. Any text will do; the manual uses the time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RotateCa(pub String);
 
-impl Request for RotateCa {
-    const NAME: &'static str = "rotate-ca";
-    const ANNOTATION: &'static str = labels::ROTATE_CA;
-
-    fn parse(text: &str) -> Result<Self, RequestError> {
-        Ok(Self(text.to_owned()))
-    }
-
-    fn write(&self) -> String {
-        self.0.clone()
-    }
-}
+text_request!(RotateCa, "rotate-ca", labels::ROTATE_CA);
 
 /// Replaces the volumes that are larger than the spec says or of another class, once for each new value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplaceVolumes(pub String);
 
-impl Request for ReplaceVolumes {
-    const NAME: &'static str = "replace-volumes";
-    const ANNOTATION: &'static str = labels::REPLACE_VOLUMES;
-
-    fn parse(text: &str) -> Result<Self, RequestError> {
-        Ok(Self(text.to_owned()))
-    }
-
-    fn write(&self) -> String {
-        self.0.clone()
-    }
-}
+text_request!(ReplaceVolumes, "replace-volumes", labels::REPLACE_VOLUMES);
 
 #[cfg(test)]
 mod tests {

@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use kube::KubeSchema;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
+use strum::Display;
 
 use crate::{Size, names, schema, size::cel_at_least};
 
@@ -69,7 +70,7 @@ impl Services {
 }
 
 /// How many IP families a Service has. By default, it is single-stack.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 pub enum IpFamilyPolicy {
     /// Only the primary IP family of the Kubernetes cluster.
     SingleStack,
@@ -77,17 +78,6 @@ pub enum IpFamilyPolicy {
     PreferDualStack,
     /// IPv4 and IPv6.
     RequireDualStack,
-}
-
-impl IpFamilyPolicy {
-    /// The value of `spec.ipFamilyPolicy` in a Service.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::SingleStack => "SingleStack",
-            Self::PreferDualStack => "PreferDualStack",
-            Self::RequireDualStack => "RequireDualStack",
-        }
-    }
 }
 
 /// The Service that routes to the primary.
@@ -196,7 +186,7 @@ pub struct ServiceOptions {
 }
 
 /// Which nodes accept connections from outside of Kubernetes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 pub enum ExternalTrafficPolicy {
     /// All nodes.
     Cluster,
@@ -204,18 +194,8 @@ pub enum ExternalTrafficPolicy {
     Local,
 }
 
-impl ExternalTrafficPolicy {
-    /// The value of `spec.externalTrafficPolicy` in a Service.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Cluster => "Cluster",
-            Self::Local => "Local",
-        }
-    }
-}
-
 /// How a Service is published.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, Display)]
 pub enum ServiceType {
     /// Within the Kubernetes cluster.
     #[default]
@@ -224,15 +204,4 @@ pub enum ServiceType {
     NodePort,
     /// By a load balancer.
     LoadBalancer,
-}
-
-impl ServiceType {
-    /// The value of `spec.type` in a Service.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::ClusterIP => "ClusterIP",
-            Self::NodePort => "NodePort",
-            Self::LoadBalancer => "LoadBalancer",
-        }
-    }
 }

@@ -5,7 +5,7 @@ use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
 /// What is wrong with a member's volume.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 pub enum VolumeFault {
     /// No write has ended for `failover.volumeTimeout`.
     Stalled,
@@ -25,14 +25,8 @@ impl VolumeFault {
     pub const KNOWN: [Self; 4] = [Self::Stalled, Self::IoError, Self::WalDamaged, Self::PagesDamaged];
 
     /// The name in the status and in metrics.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::Stalled => "Stalled",
-            Self::IoError => "IoError",
-            Self::WalDamaged => "WalDamaged",
-            Self::PagesDamaged => "PagesDamaged",
-            Self::Unknown => "Unknown",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 
     /// The end of a sentence that begins with "the volume".

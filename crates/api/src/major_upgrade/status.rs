@@ -158,7 +158,7 @@ impl UpgradeObstacle {
 }
 
 /// The kind of an obstacle.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, strum::IntoStaticStr)]
 pub enum ObstacleCode {
     /// The new version does not accept the roles, schemas or settings.
     TrialFailed,
@@ -201,27 +201,8 @@ pub enum ObstacleCode {
 
 impl ObstacleCode {
     /// The reason of the condition `UpgradeBlocked`.
-    pub const fn as_str(self) -> &'static str {
-        match self {
-            Self::TrialFailed => "TrialFailed",
-            Self::PauseTooLong => "PauseTooLong",
-            Self::Tablespace => "Tablespace",
-            Self::Volume => "Volume",
-            Self::VolumeFaulty => "VolumeFaulty",
-            Self::Member => "Member",
-            Self::WrongImage => "WrongImage",
-            Self::LogicalReplication => "LogicalReplication",
-            Self::SlotBehind => "SlotBehind",
-            Self::Collation => "Collation",
-            Self::UntrustedCode => "UntrustedCode",
-            Self::Backup => "Backup",
-            Self::ShadowHeld => "ShadowHeld",
-            Self::Paused => "Paused",
-            Self::WritesRefused => "WritesRefused",
-            Self::PodSettings => "PodSettings",
-            Self::AttemptFailed => "AttemptFailed",
-            Self::Unknown => "Unknown",
-        }
+    pub fn as_str(self) -> &'static str {
+        self.into()
     }
 }
 

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::names::labels;
-use crate::requests::{Request, RequestError, parse_object, write_object};
+use crate::requests::{Request, RequestError, json_request, parse_object, write_object};
 
 /// Asks the active site to let its partner take over. No commit is lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -15,18 +15,7 @@ pub struct SiteSwitchover {
     pub epoch: u64,
 }
 
-impl Request for SiteSwitchover {
-    const NAME: &'static str = "site-switchover";
-    const ANNOTATION: &'static str = labels::SITE_SWITCHOVER;
-
-    fn parse(text: &str) -> Result<Self, RequestError> {
-        parse_object(text)
-    }
-
-    fn write(&self) -> String {
-        write_object(self)
-    }
-}
+json_request!(SiteSwitchover, "site-switchover", labels::SITE_SWITCHOVER);
 
 /// Makes the standby site active without its partner. The commits that are not archived yet are lost.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -224,7 +224,7 @@ pub(super) fn install_container(cluster: &ValidatedCluster, pool: &ValidatedPool
     Container {
         name: INSTALL_CONTAINER.to_owned(),
         image: Some(cluster.choices.agent_image.clone()),
-        image_pull_policy: Some(cluster.spec.image_pull_policy.as_str().to_owned()),
+        image_pull_policy: Some(cluster.spec.image_pull_policy.to_string()),
         command: Some(command.collect()),
         security_context: Some(restricted()),
         resources: Some(install_resources(pool)),
@@ -237,7 +237,7 @@ fn postgres_container(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Conta
     Container {
         name: CONTAINER.to_owned(),
         image: Some(cluster.image.clone()),
-        image_pull_policy: Some(cluster.spec.image_pull_policy.as_str().to_owned()),
+        image_pull_policy: Some(cluster.spec.image_pull_policy.to_string()),
         command: Some(vec![paths::AGENT.to_owned(), "supervise".to_owned()]),
         env: Some(environment(cluster, pool)),
         ports: Some(vec![

@@ -88,11 +88,11 @@ fn routed(cluster: &ValidatedCluster, name: String, options: &ServiceOptions) ->
     Service {
         metadata,
         spec: Some(ServiceSpec {
-            type_: Some(type_.as_str().to_owned()),
-            ip_family_policy: cluster.spec.services.ip_family_policy.map(|policy| policy.as_str().to_owned()),
+            type_: Some(type_.to_string()),
+            ip_family_policy: cluster.spec.services.ip_family_policy.map(|policy| policy.to_string()),
             load_balancer_class,
             load_balancer_source_ranges: (!ranges.is_empty()).then_some(ranges),
-            external_traffic_policy: external_traffic_policy.map(|policy| policy.as_str().to_owned()),
+            external_traffic_policy: external_traffic_policy.map(|policy| policy.to_string()),
             ports: Some(vec![ServicePort {
                 node_port,
                 target_port: Some(IntOrString::Int(i32::from(ports::POSTGRES))),

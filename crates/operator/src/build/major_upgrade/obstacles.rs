@@ -94,7 +94,7 @@ fn of_container(cluster: &ValidatedCluster) -> Vec<UpgradeObstacle> {
     let policy = users.and_then(|it| it.image_pull_policy.as_deref());
     those_that_apply([
         (
-            policy.unwrap_or(cluster.spec.image_pull_policy.as_str()) == ImagePullPolicy::Always.as_str(),
+            policy.map_or(cluster.spec.image_pull_policy == ImagePullPolicy::Always, |it| it == "Always"),
             Code::PodSettings,
             "with imagePullPolicy: Always, clients would wait for the registry; write IfNotPresent",
         ),
