@@ -1,6 +1,6 @@
 //! Tells the readiness of a member from that of its pod, which also depends on the user's side-cars.
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
 
 use crate::names;
 
@@ -15,4 +15,9 @@ pub fn unready_side_cars(pod: &Pod) -> Vec<&ContainerStatus> {
 /// All containers, in the order in which they start.
 pub fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|it| it.init_container_statuses.iter().chain(&it.container_statuses)).flatten()
+}
+
+/// The pod's condition of this type.
+pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
+    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
 }

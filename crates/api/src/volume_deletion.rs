@@ -54,8 +54,7 @@ pub fn member_of(claim: &PersistentVolumeClaim) -> Option<&str> {
 
 /// Whether the volume holds diverged WAL. The claim's note counts unless its member is ready and heard.
 pub fn keeps_diverged_wal(claim: &PersistentVolumeClaim, cluster: &PostgresCluster, is_ready: bool) -> bool {
-    let mut reports = cluster.status.iter().flat_map(|status| &status.members);
-    let report = reports.find(|it| Some(it.name.as_str()) == member_of(claim));
+    let report = cluster.reported_members().iter().find(|it| Some(it.name.as_str()) == member_of(claim));
     let is_reported = report.is_some_and(|it| !it.diverged_wal.is_empty());
     // While nobody leads, a silent member's entry has no problem, but lacks what only that member can tell.
     let is_heard = report

@@ -185,6 +185,16 @@ pub struct PostgresClusterStatus {
 }
 
 impl super::PostgresCluster {
+    /// The condition of this type in the status.
+    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.status.as_ref()?.conditions.iter().find(|condition| condition.type_ == type_)
+    }
+
+    /// What the status says about each member.
+    pub fn reported_members(&self) -> &[MemberStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.members)
+    }
+
     /// The logical slots that a leader has last reported.
     pub fn logical_slots(&self) -> &[super::LogicalSlotStatus] {
         self.status.as_ref().and_then(|status| status.logical_slots.as_deref()).unwrap_or_default()

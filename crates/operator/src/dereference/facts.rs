@@ -7,7 +7,10 @@ use std::{
     time::Duration,
 };
 
-use api::{PostgresCluster, ProblemCode, WhenShort, names, names::labels::TEMPLATE_HASH, settings::Replay};
+use api::{
+    PostgresCluster, ProblemCode, WhenShort, member_pod, names, names::labels::TEMPLATE_HASH,
+    settings::Replay,
+};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::{
     api::core::v1::{PersistentVolumeClaim, Pod, PodCondition},
@@ -360,8 +363,7 @@ pub fn is_unscheduled(pod: &Pod) -> bool {
 }
 
 pub fn scheduling_failure(pod: &Pod) -> Option<&PodCondition> {
-    let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-    conditions.find(|condition| condition.type_ == "PodScheduled" && condition.status == "False")
+    member_pod::condition(pod, "PodScheduled").filter(|condition| condition.status == "False")
 }
 
 pub fn pod_phase(pod: &Pod) -> Option<&str> {
@@ -409,9 +411,7 @@ fn streaming_standbys(cluster: &PostgresCluster, record: &ha::Record) -> BTreeSe
 
 /// The names of the pods for which a volume claim exists. The pods themselves may be gone.
 fn claim_owners(observed: &ObservedObjects) -> BTreeSet<String> {
-    let prefix = names::data_claim("");
-    let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
-    claims.filter_map(|claim| claim.strip_prefix(&prefix)).map(str::to_owned).collect()
+    observed.claims.iter().filter_map(claims::pod_of).map(str::to_owned).collect()
 }
 
 fn claim_facts(observed: &ObservedObjects, pool: &PoolId, pod: &str) -> Option<ClaimFacts> {
@@ -467,7 +467,7 @@ fn reported_certificates(
     cluster: &PostgresCluster,
     facts: &ClusterFacts,
 ) -> BTreeMap<String, Option<String>> {
-    let reported = cluster.status.as_ref().map_or_default(|status| status.members.as_slice());
+    let reported = cluster.reported_members();
     let passive = facts.passive.iter().filter(|(_, member)| member.ready && !member.terminating);
     facts
         .electable_pools()
@@ -502,7 +502,7 @@ fn member_facts(
     pools: &[PoolFacts],
     now: Timestamp,
 ) -> BTreeMap<String, MemberFacts> {
-    let reported = cluster.status.as_ref().map_or_default(|status| status.members.as_slice());
+    let reported = cluster.reported_members();
     observed
         .pods
         .iter()
@@ -578,6 +578,6 @@ fn unready_since(pod: &Pod) -> Option<&Time> {
     let status = pod.status.as_ref()?;
     let container = status.container_statuses.iter().flatten().find(|it| it.name == names::CONTAINER)?;
     let started = container.state.as_ref()?.running.as_ref()?.started_at.as_ref();
-    let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
+    let ready = member_pod::condition(pod, "Ready");
     started.max(ready.and_then(|ready| ready.last_transition_time.as_ref()))
 }

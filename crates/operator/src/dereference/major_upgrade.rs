@@ -163,10 +163,10 @@ fn stage_before_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> Up
 fn stage_after_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> UpgradeStage {
     let status = observed.cluster.status.as_ref();
     let is_analysed = status.and_then(|it| it.upgrade_report.as_ref()?.finished) == Some(target.to);
-    let awaits_backup = status.iter().flat_map(|it| &it.conditions).any(|it| {
-        it.type_ == types::BACKUP_HEALTHY
-            && [reasons::FIRST_BACKUP, reasons::UNKNOWN].contains(&it.reason.as_str())
-    });
+    let awaits_backup = observed
+        .cluster
+        .condition(types::BACKUP_HEALTHY)
+        .is_some_and(|it| [reasons::FIRST_BACKUP, reasons::UNKNOWN].contains(&it.reason.as_str()));
     match observed.reported_step(target) {
         // The conditions beside an earlier step may be from before the commit.
         Some(UpgradeStep::Done) if !awaits_backup => UpgradeStage::RemovingNext,

@@ -6,10 +6,10 @@
 use std::time::Duration;
 
 use api::{
-    member_pod::{containers, unready_side_cars},
+    member_pod::{condition, containers, unready_side_cars},
     names::{self, DEFAULT_POOL, labels},
 };
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodStatus};
+use k8s_openapi::api::core::v1::{ContainerStatus, Pod};
 use kubernetes::nodes::NodeLookup;
 
 use super::{
@@ -95,11 +95,10 @@ impl PodObstacle {
         if age < REPORTED_AFTER {
             return None;
         }
-        let status = pod.status.as_ref()?;
         containers(pod)
             .find_map(|container| of_container(pod, container))
             .or_else(|| of_scheduling(pod, observed))
-            .or_else(|| of_start(pod, status, observed))
+            .or_else(|| of_start(pod, observed))
     }
 }
 
@@ -211,15 +210,11 @@ fn missing_volume(pod: &Pod, observed: &ObservedObjects) -> Option<String> {
 
 /// Returns the reason why a scheduled pod is still starting. The kubelet sets up volumes and the network
 /// first, then pulls each image.
-fn of_start(pod: &Pod, status: &PodStatus, observed: &ObservedObjects) -> Option<PodObstacle> {
+fn of_start(pod: &Pod, observed: &ObservedObjects) -> Option<PodObstacle> {
     if !is_starting(pod) {
         return None;
     }
-    let has_volumes = status
-        .conditions
-        .iter()
-        .flatten()
-        .any(|condition| condition.type_ == "PodReadyToStartContainers" && condition.status == "True");
+    let has_volumes = condition(pod, "PodReadyToStartContainers").is_some_and(|it| it.status == "True");
     if has_volumes {
         let is_waiting = |container: &&ContainerStatus| {
             container.state.as_ref().is_some_and(|state| state.waiting.is_some())

@@ -65,8 +65,7 @@ pub(super) async fn read(
         let slices = [IpFamily::V4, IpFamily::V6].map(|family| slices.get(&slice_name(service, family)));
         slices.into_iter().flatten().filter(|_| !is_renamed).collect::<Vec<_>>()
     });
-    let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
-    let was_reported = conditions.any(|condition| condition.type_ == types::PROXY_READY);
+    let was_reported = cluster.condition(types::PROXY_READY).is_some();
     if cluster.spec.proxy.is_none() && slices.iter().all(Vec::is_empty) && !was_reported {
         return Ok(None);
     }

@@ -3,7 +3,7 @@
 
 use std::net::SocketAddr;
 
-use api::{ProblemCode, names};
+use api::{ProblemCode, member_pod, names};
 use kube::ResourceExt as _;
 use kubernetes::pods::PodFacts;
 use wire::Question;
@@ -17,12 +17,11 @@ pub(super) async fn probe_if_in_doubt(observed: &ObservedCluster) -> Option<bool
     let name = facts.leadership.leader()?;
     let pod = objects.pod(name)?;
     let is_in_doubt = if facts.is_ready(name) {
-        let mut members = cluster.status.iter().flat_map(|it| &it.members);
+        let mut members = cluster.reported_members().iter();
         members.any(|it| it.name == *name && it.problem_code == Some(ProblemCode::NotHeard))
     } else {
         // For a silent node, Kubernetes withdraws only the pod's condition `Ready`.
-        let mut conditions = pod.status.as_ref()?.conditions.iter().flatten();
-        conditions.any(|it| it.type_ == "ContainersReady" && it.status == "True")
+        member_pod::condition(pod, "ContainersReady").is_some_and(|it| it.status == "True")
     };
     if !is_in_doubt {
         return None;

@@ -64,10 +64,8 @@ pub(crate) fn check(observed: &ObservedCluster, data_version: Option<i32>) -> Re
 /// major upgrade, or make the site leave its group. Call this last, so that it hides no other refusal.
 pub(crate) fn check_after_takeover(observed: &ObservedCluster, data_version: i32) -> Result<(), SiteMistake> {
     let cluster = &observed.cluster;
-    let was_refused = cluster.status.iter().flat_map(|status| &status.conditions).any(|it| {
-        it.type_ == types::SPEC_VALID
-            && it.reason == reasons::REFUSED
-            && it.observed_generation == cluster.metadata.generation
+    let was_refused = cluster.condition(types::SPEC_VALID).is_some_and(|it| {
+        it.reason == reasons::REFUSED && it.observed_generation == cluster.metadata.generation
     });
     let is_site = observed.objects.member_settings().is_some_and(|settings| settings.site.is_some());
     let may_have_taken_over = observed.objects.known_record().is_none()

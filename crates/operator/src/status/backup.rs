@@ -22,10 +22,7 @@ fn is_new(directory: &str, cluster: &PostgresCluster) -> bool {
     cluster.status.as_ref().is_some_and(|status| {
         status.backup.as_ref().is_some_and(|report| report.cluster_uid != directory)
             || status.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting)
-            || status
-                .conditions
-                .iter()
-                .any(|it| it.type_ == types::BACKUP_HEALTHY && it.reason == reasons::FIRST_BACKUP)
+            || cluster.condition(types::BACKUP_HEALTHY).is_some_and(|it| it.reason == reasons::FIRST_BACKUP)
     })
 }
 

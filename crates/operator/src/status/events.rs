@@ -80,11 +80,10 @@ pub(super) async fn send_events(
         (types::CERTIFICATES_VALID, "False"),
         (types::BACKUP_HEALTHY, "False"),
     ] {
-        let of = |status: &PostgresClusterStatus| {
-            status.conditions.iter().find(|condition| condition.type_ == type_).cloned()
+        let Some(now) = status.conditions.iter().find(|it| it.type_ == type_ && it.status == bad) else {
+            continue;
         };
-        let Some(now) = of(status).filter(|condition| condition.status == bad) else { continue };
-        let before = cluster.status.as_ref().and_then(of);
+        let before = cluster.condition(type_);
         let known = before.is_some_and(|before| {
             before.status == now.status && before.reason == now.reason
             // A user who corrects a replay annotation is in a hurry, and must learn of the next mistake.
@@ -200,10 +199,8 @@ pub(super) async fn report_import(
     cluster: &PostgresCluster,
     status: &PostgresClusterStatus,
 ) {
-    let has_ended = |status: &PostgresClusterStatus| {
-        status.conditions.iter().any(|it| it.type_ == types::IMPORT_SOURCE_CHANGED)
-    };
-    if has_ended(status) && !cluster.status.as_ref().is_some_and(has_ended) {
+    let has_ended = status.conditions.iter().any(|it| it.type_ == types::IMPORT_SOURCE_CHANGED);
+    if has_ended && cluster.condition(types::IMPORT_SOURCE_CHANGED).is_none() {
         let note = "the import has ended; `kubectl matriarch status` and status.import.report show how the copy differs from its source";
         events.publish(cluster, Severity::Normal, reasons::IMPORTED, "Import", note).await;
     }

@@ -163,7 +163,7 @@ impl<'a> StatusInputs<'a> {
 
     /// The members' entries in the current status, which the agents write.
     pub(super) fn reported_members(&self) -> &'a [MemberStatus] {
-        self.observed.cluster.status.as_ref().map_or(&[], |status| &status.members)
+        self.observed.cluster.reported_members()
     }
 
     /// Whether the write Service leads to this member's pod.

@@ -38,7 +38,7 @@ impl Growth {
         let cluster = &observed.facts.cluster;
         let stored = observed.objects.templates.as_ref().and_then(Choices::from_config_map);
         let stored = stored.map_or_default(|choices| choices.grown_sizes);
-        let reports = observed.cluster.status.as_ref().map_or(&[][..], |status| &status.members);
+        let reports = observed.cluster.reported_members();
         let mut growth = Self::default();
         for ValidatedPool { id, storage, .. } in pools {
             let Some(auto_grow) = storage.auto_grow else { continue };

@@ -100,11 +100,11 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
         return DrillState::blocked("the temporary cluster was deleted during the drill".to_owned());
     }
     let status = temporary.status.clone().unwrap_or_default();
-    let condition = |type_: &str| status.conditions.iter().find(|condition| condition.type_ == type_);
-    if let Some(refused) = condition(types::SPEC_VALID).filter(|it| it.status == "False") {
+
+    if let Some(refused) = temporary.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
         return DrillState::Blocked { why: refused.message.clone(), timeout: FAILURE_TIMEOUT };
     }
-    match condition(types::READY) {
+    match temporary.condition(types::READY) {
         Some(ready) if ready.status == "True" => {
             if let Some(segment) = status.restored.as_ref().and_then(|it| it.missing_segment.as_ref()) {
                 let why = format!(

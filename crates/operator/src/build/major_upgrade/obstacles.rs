@@ -112,8 +112,7 @@ fn of_container(cluster: &ValidatedCluster) -> Vec<UpgradeObstacle> {
 }
 
 fn of_backup(observed: &ObservedCluster) -> Option<UpgradeObstacle> {
-    let mut conditions = observed.cluster.status.iter().flat_map(|status| &status.conditions);
-    let (problem, remedy) = match conditions.find(|it| it.type_ == types::BACKUP_HEALTHY) {
+    let (problem, remedy) = match observed.cluster.condition(types::BACKUP_HEALTHY) {
         Some(healthy) if healthy.status == "True" => return None,
         Some(_) => ("the condition BackupHealthy is not True", "see its message"),
         None => ("the cluster makes no backups", "write spec.backup"),

@@ -90,8 +90,9 @@ pub fn recover_memory(
     wanted: &PodTemplateSpec,
 ) -> Option<TemplateMemory> {
     let ObservedCluster { cluster, objects, facts, .. } = observed;
-    let mut conditions = cluster.status.as_ref().filter(|_| objects.templates.is_none())?.conditions.iter();
-    let halt = conditions.find(|it| it.type_ == types::ROLL_OUT_HALTED && it.status == "True")?;
+    let halt = cluster
+        .condition(types::ROLL_OUT_HALTED)
+        .filter(|it| it.status == "True" && objects.templates.is_none())?;
     let mut good = objects.stateful_set_of(&pool.id)?.spec.template.clone();
     let hash = template_hash(wanted.metadata.as_ref())?;
     if template_hash(good.metadata.as_ref()) == Some(hash) {

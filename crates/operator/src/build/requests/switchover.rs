@@ -173,8 +173,8 @@ fn await_successor(observed: &ObservedCluster, request: &Switchover) -> Switchov
         let why: Vec<String> = candidates.iter().filter_map(unfit).collect();
         return Verdict::new(Reason::MemberNotReady, format!("{}; {leader} goes on leading", why.join("; ")));
     }
-    let reported = observed.cluster.status.iter().flat_map(|status| &status.members);
-    let lags = |pod: &&str| reported.clone().any(|member| member.name == *pod && member.lags_for_switchover);
+    let reported = observed.cluster.reported_members();
+    let lags = |pod: &&str| reported.iter().any(|member| member.name == *pod && member.lags_for_switchover);
     let caught_up: Vec<&str> = fit.iter().copied().filter(|pod| !lags(pod)).collect();
     let verdict = if caught_up.is_empty() {
         let message = format!(

@@ -1,7 +1,6 @@
 //! Finds what refuses or delays the replacement of volumes. The checks run before every step.
 
 use api::{
-    MemberStatus,
     requests::RequestReason as Reason,
     volume_deletion::{self, DeletionFacts, VolumeObjection},
 };
@@ -32,12 +31,8 @@ pub(super) fn stop<T>(reason: Reason, message: impl Into<String>) -> Checked<T> 
     Err(Box::new(Verdict::new(reason, message)))
 }
 
-fn reports(observed: &ObservedCluster) -> impl Iterator<Item = &MemberStatus> {
-    observed.cluster.status.iter().flat_map(|status| &status.members)
-}
-
 fn used_bytes(observed: &ObservedCluster, pod: &str) -> Option<u64> {
-    u64::try_from(reports(observed).find(|it| it.name == pod)?.used_bytes?).ok()
+    u64::try_from(observed.cluster.reported_members().iter().find(|it| it.name == pod)?.used_bytes?).ok()
 }
 
 pub(super) fn check_refusals(observed: &ObservedCluster, volume: &OldVolume<'_>) -> Checked {
@@ -52,7 +47,7 @@ pub(super) fn check_refusals(observed: &ObservedCluster, volume: &OldVolume<'_>)
             ),
         );
     }
-    if let Some(full) = reports(observed).find(|it| it.outgrown.is_some()) {
+    if let Some(full) = observed.cluster.reported_members().iter().find(|it| it.outgrown.is_some()) {
         return stop(
             Reason::TooLittleSpace,
             format!(
