@@ -73,7 +73,7 @@ pub struct PostgresRoleSpec {
     pub name: Option<String>,
 
     /// Whether the role may log in. If false, the role gets no Secret.
-    #[serde(default = "yes")]
+    #[serde(default = "crate::yes")]
     pub login: bool,
 
     /// The database that the URIs in the role's Secret connect to. Defaults to the name of the role.
@@ -423,10 +423,6 @@ pub struct ObjectStatus {
     #[schemars(length(max = 8))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
-}
-
-fn yes() -> bool {
-    true
 }
 
 fn password() -> String {

@@ -78,3 +78,8 @@ pub const GROUP: &str = "matriarch.dev";
 pub const VERSION: &str = "v1alpha1";
 /// The value of the `managed-by` labels on our objects, including EndpointSlices (K2).
 pub const MANAGED_BY: &str = "matriarch.dev";
+
+/// The default of a field that is true unless it is written.
+fn yes() -> bool {
+    true
+}

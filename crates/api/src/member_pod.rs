@@ -1,6 +1,11 @@
-//! Tells the readiness of a member from that of its pod, which also depends on the user's side-cars.
+//! What several programs need to know about a member's pod: its readiness, its conditions and its placement.
 
-use k8s_openapi::api::core::v1::{ContainerStatus, Pod, PodCondition};
+use k8s_openapi::{
+    api::core::v1::{
+        ContainerStatus, Pod, PodAffinityTerm, PodAntiAffinity, PodCondition, WeightedPodAffinityTerm,
+    },
+    apimachinery::pkg::apis::meta::v1::LabelSelector,
+};
 
 use crate::names;
 
@@ -20,4 +25,20 @@ pub fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
 /// The pod's condition of this type.
 pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
     pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
+}
+
+/// Prefers nodes without the selected pods, each with its weight. This never keeps a pod from running.
+pub fn avoid_nodes_of(pods: impl IntoIterator<Item = (i32, LabelSelector)>) -> PodAntiAffinity {
+    let apart = |(weight, pods)| WeightedPodAffinityTerm {
+        weight,
+        pod_affinity_term: PodAffinityTerm {
+            label_selector: Some(pods),
+            topology_key: "kubernetes.io/hostname".to_owned(),
+            ..PodAffinityTerm::default()
+        },
+    };
+    PodAntiAffinity {
+        preferred_during_scheduling_ignored_during_execution: Some(pods.into_iter().map(apart).collect()),
+        ..PodAntiAffinity::default()
+    }
 }

@@ -228,10 +228,10 @@ pub struct MemberPlan {
     #[serde(default = "default_pool")]
     pub pool: String,
     /// Whether the member may be in electorates and become the leader.
-    #[serde(default = "yes")]
+    #[serde(default = "crate::yes")]
     pub electable: bool,
     /// Whether the read Service (`<cluster>-pgread`) may route to the member.
-    #[serde(default = "yes")]
+    #[serde(default = "crate::yes")]
     pub serves_reads: bool,
     /// Among equally good candidates, the one with the highest priority wins.
     #[serde(default)]
@@ -350,10 +350,6 @@ fn default_pool() -> String {
 
 fn default_families() -> Vec<String> {
     vec!["IPv4".to_owned()]
-}
-
-fn yes() -> bool {
-    true
 }
 
 /// Why settings cannot be used.

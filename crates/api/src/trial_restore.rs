@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::{
-    api::core::v1::{Affinity, PodAffinityTerm, PodAntiAffinity, WeightedPodAffinityTerm},
+    api::core::v1::Affinity,
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
 };
 use kube::ResourceExt as _;
@@ -15,6 +15,7 @@ use serde_json::{Value, json};
 use crate::{
     Backup, Bootstrap, DeletionPolicy, Init, Postgres, PostgresCluster, PostgresClusterSpec, Restore,
     Scheduling, Size, SuperuserLogin,
+    member_pod::avoid_nodes_of,
     names::{self, labels},
 };
 
@@ -107,22 +108,11 @@ fn scheduling(original: &str, wanted: Scheduling) -> Scheduling {
         match_labels: Some([(labels::CLUSTER.to_owned(), original.to_owned())].into()),
         ..LabelSelector::default()
     };
-    let apart = WeightedPodAffinityTerm {
-        weight: 100,
-        pod_affinity_term: PodAffinityTerm {
-            label_selector: Some(members),
-            topology_key: "kubernetes.io/hostname".to_owned(),
-            ..PodAffinityTerm::default()
-        },
-    };
     Scheduling {
         affinity: Some(Affinity {
             // Copy only the node affinity, because the user's pod affinities refer to the original's members.
             node_affinity: wanted.affinity.and_then(|affinity| affinity.node_affinity),
-            pod_anti_affinity: Some(PodAntiAffinity {
-                preferred_during_scheduling_ignored_during_execution: Some(vec![apart]),
-                ..PodAntiAffinity::default()
-            }),
+            pod_anti_affinity: Some(avoid_nodes_of([(100, members)])),
             ..Affinity::default()
         }),
         node_selector: wanted.node_selector,

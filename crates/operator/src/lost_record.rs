@@ -24,7 +24,7 @@ use wire::{AskError, MemberClient, Question};
 
 use crate::{
     build::{metadata, secrets::text},
-    dereference::{objects::ObservedObjects, pool_id::PoolId},
+    dereference::{claims::pod_of, objects::ObservedObjects, pool_id::PoolId},
     ownership::is_owned_by,
 };
 
@@ -95,13 +95,9 @@ pub fn inquiry(cluster: &PostgresCluster, observed: &ObservedObjects) -> Option<
     let name = cluster.name_any();
     // Volume claims are matched by name, not by owner. Matching another cluster's leftover claim is safe,
     // because that only adds a member that must answer.
-    let member = |claim: &str| {
-        let pod = claim.strip_prefix(names::DATA_CLAIM)?.strip_prefix('-')?;
-        PoolId::of_pod(&name, pod).map(|_| MemberName(pod.to_owned()))
-    };
-    let claims = observed.claims.iter().filter_map(|claim| claim.metadata.name.as_deref());
+    let member = |pod: &str| PoolId::of_pod(&name, pod).map(|_| MemberName(pod.to_owned()));
     let identity = observed.data_identity().or_else(|| cluster.uid()).unwrap_or_default();
-    let volumes: Vec<MemberName> = claims.filter_map(member).collect();
+    let volumes: Vec<MemberName> = observed.claims.iter().filter_map(pod_of).filter_map(member).collect();
     let removed = volumes.iter().filter(|it| !is_in_spec(cluster, it, |_| true)).cloned().collect();
     let (members, former) =
         volumes.into_iter().partition(|it| is_in_spec(cluster, it, |role| *role == PoolRole::Spare));

@@ -7,30 +7,15 @@ use std::time::Duration;
 
 use kube::runtime::reflector::Store;
 use kubernetes::client::{ApiRequest, RequestObserver};
-use prometheus_client::metrics::{
-    counter::Counter,
-    family::{Family, MetricConstructor},
-    gauge::Gauge,
-    histogram::Histogram,
-};
+use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram};
 use telemetry::metrics::MetricsRegistry;
 
 use self::{certificates::ExpiryGauge, clusters::ClusterGauge};
 use crate::{build::certificates::stored::StoredCertificates, watches::Root};
 
-/// Creates the histograms of durations, whose last bucket is the timeout of a hung reconciliation.
-#[derive(Clone, Copy, Debug)]
-struct DurationBuckets;
-
-impl MetricConstructor<Histogram> for DurationBuckets {
-    fn new_metric(&self) -> Histogram {
-        Histogram::new([0.001, 0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0])
-    }
-}
-
 #[derive(Clone, Debug)]
 pub struct ReconcileMetrics {
-    durations: Family<[(&'static str, &'static str); 2], Histogram, DurationBuckets>,
+    durations: Family<[(&'static str, &'static str); 2], Histogram>,
     reconciliations: Counter,
     failures: Family<Vec<(&'static str, &'static str)>, Counter>,
     leading: Gauge,
@@ -51,7 +36,10 @@ impl ReconcileMetrics {
             durations: all.histogram(
                 "reconciliation_duration_seconds",
                 "how long reconciliations took, by controller and by result: ok or error",
-                Family::new_with_constructor(DurationBuckets),
+                // The last bucket is the timeout of a hung reconciliation.
+                Family::<_, Histogram>::new_with_constructor(|| {
+                    Histogram::new([0.001, 0.01, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0, 120.0])
+                }),
             ),
             requests: all.counter("api_requests", "requests to the API server, by verb, resource and status"),
             restore_drills: all

@@ -4,18 +4,10 @@ use api::{PostgresCluster, names::labels};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use kube::{Resource, ResourceExt as _};
 
-/// The owner reference for a cluster's objects, or `None` if the cluster has no UID.
+/// The owner reference for a cluster's objects, or `None` if the cluster has no UID. It lacks `blockOwnerDeletion`,
+/// which needs a right to the subresource `finalizers`; the operator's finalizer deletes objects in a safe order.
 pub(crate) fn owner_reference(cluster: &PostgresCluster) -> Option<OwnerReference> {
-    Some(OwnerReference {
-        api_version: PostgresCluster::api_version(&()).into_owned(),
-        kind: PostgresCluster::kind(&()).into_owned(),
-        name: cluster.name_any(),
-        uid: cluster.uid()?,
-        controller: Some(true),
-        // Not needed, because the operator's finalizer deletes the objects in a safe order. Setting it would
-        // require an RBAC permission on the subresource `finalizers`.
-        block_owner_deletion: None,
-    })
+    cluster.controller_owner_ref(&())
 }
 
 pub(crate) fn is_owned_by(object: &impl Resource, uid: Option<&str>) -> bool {

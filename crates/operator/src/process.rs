@@ -4,6 +4,7 @@
 //! with all their state and campaigns again. An exit would become a crash loop while the API server is slow.
 
 use std::{
+    convert::Infallible,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -12,6 +13,7 @@ use std::{
 };
 
 use anyhow::Context as _;
+use elector::{Elector, Settings};
 use futures::{FutureExt as _, StreamExt as _, stream::FuturesUnordered};
 use kubernetes::{
     Calls,
@@ -39,9 +41,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for unfinished reconciliations after SIGTERM or SIGINT.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20);
 
-mod leadership;
-
-use leadership::ReplicaLeadership;
+/// The Lease of the election among the replicas. It lasts 30 s by default. With 15 s, no replica could lead while
+/// the API server takes 3 s to answer. With a minute, the status would be stale for that long when the leader's
+/// node is lost.
+const LEASE: &str = "matriarch-operator";
 
 /// Runs the operator until SIGTERM or SIGINT.
 ///
@@ -59,14 +62,24 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     let server = tokio::spawn(http::serve(args.http, state));
 
     let namespace = args.leader_election_namespace.as_ref().unwrap_or(&clients.namespace);
-    let ttl = Duration::from_secs(args.lease_seconds);
-    let leadership = ReplicaLeadership::join_election(&clients, namespace, &args.identity, ttl)?;
+    let mut settings = Settings::new(LEASE, namespace, &args.identity);
+    settings.ttl = Duration::from_secs(args.lease_seconds);
+    // The Helm chart creates an empty Lease. Let the first replica acquire it at once, instead of after
+    // `ttl`. If the Lease is ever recreated, two replicas may then lead briefly, which does no harm.
+    settings.fresh_is_free = true;
+    let elector = Elector::start(&clients, settings)?;
+    let set_ready_when_connected = async {
+        if elector.view().wait_for(|view| view.confirmed.is_some()).await.is_ok() {
+            ready.store(true, Ordering::Relaxed);
+        }
+        std::future::pending::<Infallible>().await
+    };
     let stop = CancellationToken::new();
     let calls = Calls::new(clients.calls.clone(), REQUEST_TIMEOUT);
     let terms = async {
         loop {
             tracing::info!(identity = args.identity, namespace, "waiting for the leadership");
-            let Some(mut lead) = stop.run_until_cancelled(leadership.wait_until_won()).await else {
+            let Some(mut lead) = stop.run_until_cancelled(elector.lead()).await else {
                 return Ok(());
             };
             ready.store(true, Ordering::Relaxed);
@@ -74,7 +87,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
             tokio::select! {
                 biased;
                 () = lead.lost() => {}
-                () = Box::pin(wait_for_rollback(&calls, namespace, leadership::LEASE)) => {
+                () = Box::pin(wait_for_rollback(&calls, namespace, LEASE)) => {
                     tracing::warn!("the operator's Lease has gone back, as after a restore of etcd; reading all objects again");
                     metrics.set_leading(false);
                     metrics.forget_clusters();
@@ -100,10 +113,10 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     tokio::select! {
         ended = terms => ended?,
         ended = server => match ended.context("http task")?.context("serve http")? {},
-        never = leadership.set_ready_when_connected(ready.clone()) => match never {},
+        never = set_ready_when_connected => match never {},
         () = shutdown => tracing::warn!("reconciliations did not end in time"),
     }
-    leadership.release().await;
+    elector.leave().await;
     Ok(())
 }
 

@@ -6,7 +6,7 @@
 use std::{
     collections::HashMap,
     fmt::Debug,
-    hash::{DefaultHasher, Hash as _, Hasher as _},
+    hash::{BuildHasher as _, RandomState},
 };
 
 use api::{PostgresCluster, names::labels};
@@ -42,6 +42,7 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
     let config = watcher::Config::default();
     let owned = watcher::Config::default().labels(labels::CLUSTER);
     let root = scoped::<Root>(client, namespace);
+    let hasher = RandomState::new();
     let lease_hashes = Mutex::<HashMap<String, (u64, u64)>>::default();
     let watch = Watches { client, namespace, config: owned };
     let root = Controller::new(root, config);
@@ -80,10 +81,8 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
         scoped::<PartialObjectMeta<Lease>>(client, namespace),
         watch.config.clone(),
         move |lease: PartialObjectMeta<Lease>| {
-            let mut hasher = DefaultHasher::new();
-            relevant_record(lease.annotations().get(labels::RECORD)).hash(&mut hasher);
-            lease.metadata.deletion_timestamp.is_some().hash(&mut hasher);
-            let now = hasher.finish();
+            let record = relevant_record(lease.annotations().get(labels::RECORD));
+            let now = hasher.hash_one((record, lease.metadata.deletion_timestamp.is_some()));
             // Skip the event if the leader has only renewed the Lease, which happens every few seconds.
             //
             // We compare two hashes with those of the previous event. `now` covers the record, except for the
@@ -93,9 +92,8 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
             // Comparing `now` alone is not enough. Suppose that somebody deletes the Lease. The event then
             // shows the Lease as it last was, with the same record, and we would skip it. But a deletion
             // leaves `written` unchanged too, and that tells it from a renewal.
-            let mut hasher = DefaultHasher::new();
-            serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default().hash(&mut hasher);
-            let written = hasher.finish();
+            let written =
+                hasher.hash_one(serde_json::to_string(&lease.metadata.managed_fields).unwrap_or_default());
             let key = lease.uid().unwrap_or_default();
             let before = lease_hashes.lock().insert(key, (now, written));
             let renewed = before.is_some_and(|before| before.0 == now && before.1 != written);

@@ -87,7 +87,7 @@ pub struct Init {
     pub builtin_locale: Option<String>,
 
     /// Whether pages carry checksums.
-    #[serde(default = "default_checksums")]
+    #[serde(default = "crate::yes")]
     pub data_checksums: bool,
 
     /// Size of WAL segments: a power of two from 1Mi to 32Mi. During a failover, the new primary copies the
@@ -182,7 +182,7 @@ impl Default for Init {
             locale_provider: None,
             icu_locale: None,
             builtin_locale: None,
-            data_checksums: default_checksums(),
+            data_checksums: true,
             wal_segment_size: default_wal_segment(),
             sql: Vec::new(),
         }
@@ -199,10 +199,6 @@ fn default_encoding() -> String {
 
 fn default_locale() -> String {
     "C.UTF-8".to_owned()
-}
-
-fn default_checksums() -> bool {
-    true
 }
 
 /// Smaller than PostgreSQL's 16 MiB to shorten failovers. The new primary copies the current segment into its

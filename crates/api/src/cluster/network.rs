@@ -11,16 +11,12 @@ pub struct MemberNetworkPolicy {
     /// standbys make backups, the same holds for pgBackRest's port 8010. With `spec.proxy`, only proxies reach
     /// port 8011. Only members reach the liveness port 8007, and all other ports stay open. The policy is not
     /// created while another NetworkPolicy selects the members.
-    #[serde(default = "yes")]
+    #[serde(default = "crate::yes")]
     pub enabled: bool,
 }
 
 impl Default for MemberNetworkPolicy {
     fn default() -> Self {
-        Self { enabled: yes() }
+        Self { enabled: true }
     }
-}
-
-fn yes() -> bool {
-    true
 }

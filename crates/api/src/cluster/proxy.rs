@@ -48,7 +48,7 @@ pub struct Proxy {
 
     /// Whether the proxy finds out what has become of a commit whose primary was lost. That costs a round trip
     /// to the primary for each commit. With false, such a commit gets the error 08007.
-    #[serde(default = "default_resolve_commits")]
+    #[serde(default = "crate::yes")]
     pub resolve_commits: bool,
 
     /// Unlogged tables whose rows the application can do without, such as those of a cache. A change of primary
@@ -109,17 +109,13 @@ impl Default for Proxy {
             max_pinned: None,
             grace_period: None,
             hold_timeout: default_hold_timeout(),
-            resolve_commits: default_resolve_commits(),
+            resolve_commits: true,
             disposable_tables: Vec::new(),
             is_default: false,
             resources: None,
             scheduling: None,
         }
     }
-}
-
-fn default_resolve_commits() -> bool {
-    true
 }
 
 fn default_pool_size() -> i32 {

@@ -42,7 +42,7 @@ async fn apply_pool(
     cluster: &ValidatedCluster,
     observed: &ObservedObjects,
     id: &PoolId,
-    DesiredPool { stateful_set, disruption_budget, .. }: &DesiredPool,
+    DesiredPool { stateful_set, disruption_budget }: &DesiredPool,
 ) -> Result<bool, ApplyError> {
     let existing = observed.stateful_set_of(id);
     // The StatefulSet comes first and goes last, because it tells the operator to look for the budget.

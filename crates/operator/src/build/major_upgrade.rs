@@ -121,7 +121,7 @@ fn make_plan(
     };
     obstacles.extend(obstacles::of_attempt(observed, cluster, major));
     let windows = image_update::parse_windows(&observed.cluster).unwrap_or_default();
-    let is_open = windows.is_empty() || maintenance_windows::is_open(&windows, observed.now);
+    let is_open = maintenance_windows::is_open(&windows, observed.now);
     let window = (!is_open).then(|| image_update::until_next_window(&windows, observed.now).until);
     UpgradePlan {
         is_attempted: attempted(observed) == Some(digest.as_str()),

@@ -12,15 +12,15 @@ use std::collections::BTreeMap;
 
 use api::{
     PoolRole,
+    member_pod::avoid_nodes_of,
     names::{self, CONTAINER, DATA_CLAIM, INSTALL_CONTAINER, labels, paths, ports},
 };
 use k8s_openapi::{
     DeepMerge as _,
     api::core::v1::{
         Capabilities, Container, ContainerPort, EmptyDirVolumeSource, EnvVar, EnvVarSource, HTTPGetAction,
-        ObjectFieldSelector, PodAffinityTerm, PodAntiAffinity, PodSecurityContext, PodSpec, PodTemplateSpec,
-        Probe, ResourceRequirements, SeccompProfile, SecurityContext, TopologySpreadConstraint, Volume,
-        VolumeMount, WeightedPodAffinityTerm,
+        ObjectFieldSelector, PodSecurityContext, PodSpec, PodTemplateSpec, Probe, ResourceRequirements,
+        SeccompProfile, SecurityContext, TopologySpreadConstraint, Volume, VolumeMount,
     },
     apimachinery::pkg::{
         api::resource::Quantity,
@@ -134,11 +134,8 @@ fn metadata(cluster: &ValidatedCluster, pool: &ValidatedPool) -> ObjectMeta {
 }
 
 pub(super) fn pod(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodSpec {
-    let scheduling = pool.scheduling.clone().unwrap_or_default();
     PodSpec {
         service_account_name: Some(names::member_role(&cluster.name)),
-        automount_service_account_token: Some(false),
-        enable_service_links: Some(false),
         termination_grace_period_seconds: Some(TERMINATION_GRACE_SECONDS),
         security_context: Some(pod_security(cluster)),
         init_containers: Some(vec![install_container(cluster, pool)]),
@@ -152,9 +149,18 @@ pub(super) fn pod(cluster: &ValidatedCluster, pool: &ValidatedPool) -> PodSpec {
             empty(VOLUME_RUN, None),
             token::volume(VOLUME_TOKEN),
         ]),
+        ..scheduled(pool.scheduling.clone().unwrap_or_default(), &spread_selector(cluster, pool))
+    }
+}
+
+/// What the pods of members and proxies share. By default, they are spread apart from `peers`.
+pub(super) fn scheduled(scheduling: api::Scheduling, peers: &LabelSelector) -> PodSpec {
+    PodSpec {
+        automount_service_account_token: Some(false),
+        enable_service_links: Some(false),
         topology_spread_constraints: scheduling
             .topology_spread_constraints
-            .or_else(|| Some(default_spread(&spread_selector(cluster, pool)))),
+            .or_else(|| Some(default_spread(peers))),
         node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
         tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
         affinity: scheduling.affinity,
@@ -171,24 +177,8 @@ fn spread_selector(cluster: &ValidatedCluster, pool: &ValidatedPool) -> LabelSel
     }
 }
 
-/// Prefers nodes without the selected pods, each with its weight. This never keeps a pod from running.
-pub(super) fn avoid_nodes_of(pods: impl IntoIterator<Item = (i32, LabelSelector)>) -> PodAntiAffinity {
-    let apart = |(weight, pods)| WeightedPodAffinityTerm {
-        weight,
-        pod_affinity_term: PodAffinityTerm {
-            label_selector: Some(pods),
-            topology_key: "kubernetes.io/hostname".to_owned(),
-            ..PodAffinityTerm::default()
-        },
-    };
-    PodAntiAffinity {
-        preferred_during_scheduling_ignored_during_execution: Some(pods.into_iter().map(apart).collect()),
-        ..PodAntiAffinity::default()
-    }
-}
-
 /// Spreads pods over nodes and zones where possible. These constraints never keep a pod from running.
-pub(super) fn default_spread(pods: &LabelSelector) -> Vec<TopologySpreadConstraint> {
+fn default_spread(pods: &LabelSelector) -> Vec<TopologySpreadConstraint> {
     let spread_over = |key: &str| TopologySpreadConstraint {
         topology_key: key.to_owned(),
         max_skew: 1,
@@ -293,13 +283,15 @@ pub(super) fn field(name: &str, path: &str) -> EnvVar {
     }
 }
 
+pub(super) fn variable(name: &str, value: String) -> EnvVar {
+    EnvVar { name: name.to_owned(), value: Some(value), value_from: None }
+}
+
 fn field_selector(path: &str) -> ObjectFieldSelector {
     ObjectFieldSelector { api_version: Some("v1".to_owned()), field_path: path.to_owned() }
 }
 
 fn environment(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Vec<EnvVar> {
-    let value =
-        |name: &str, value: String| EnvVar { name: name.to_owned(), value: Some(value), ..EnvVar::default() };
     let mut variables = vec![
         field("POD_NAME", "metadata.name"),
         field("POD_NAMESPACE", "metadata.namespace"),
@@ -307,14 +299,14 @@ fn environment(cluster: &ValidatedCluster, pool: &ValidatedPool) -> Vec<EnvVar> 
         field("POD_IP", "status.podIP"),
         field("POD_IPS", "status.podIPs"),
         field("NODE_NAME", "spec.nodeName"),
-        value("CLUSTER_NAME", cluster.name.clone()),
-        value("CLUSTER_UID", cluster.identity.clone()),
-        value("PGDATA", paths::PGDATA.to_owned()),
-        value("MATRIARCH_TERMINATION_GRACE_SECONDS", grace_seconds(cluster).to_string()),
+        variable("CLUSTER_NAME", cluster.name.clone()),
+        variable("CLUSTER_UID", cluster.identity.clone()),
+        variable("PGDATA", paths::PGDATA.to_owned()),
+        variable("MATRIARCH_TERMINATION_GRACE_SECONDS", grace_seconds(cluster).to_string()),
     ];
     if let Some(role) = pool.role {
-        variables.push(value(names::POOL_VARIABLE, pool.id.name().to_owned()));
-        variables.push(value(names::POOL_ROLE_VARIABLE, role.as_str().to_owned()));
+        variables.push(variable(names::POOL_VARIABLE, pool.id.name().to_owned()));
+        variables.push(variable(names::POOL_ROLE_VARIABLE, role.as_str().to_owned()));
     }
     variables
 }
@@ -421,6 +413,6 @@ pub(super) fn mount(volume: &str, path: &str) -> VolumeMount {
     VolumeMount { name: volume.to_owned(), mount_path: path.to_owned(), ..VolumeMount::default() }
 }
 
-fn read_only(volume: &str, path: &str) -> VolumeMount {
+pub(super) fn read_only(volume: &str, path: &str) -> VolumeMount {
     VolumeMount { read_only: Some(true), ..mount(volume, path) }
 }

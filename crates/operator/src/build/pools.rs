@@ -35,7 +35,6 @@ mod served_image;
 #[derive(Clone, Debug)]
 pub struct DesiredPool {
     pub stateful_set: StatefulSet,
-    pub is_passive: bool,
     /// `None` for spares, which share the budget of the default pool.
     pub disruption_budget: Option<PodDisruptionBudget>,
 }
@@ -157,11 +156,7 @@ impl PoolTemplates {
             let disruption_budget = pool.is_passive().then(|| disruption_budget::of_pool(cluster, pool));
             Some((
                 pool.id.clone(),
-                DesiredPool {
-                    stateful_set: with_retry(set, observed, pool),
-                    is_passive: pool.is_passive(),
-                    disruption_budget,
-                },
+                DesiredPool { stateful_set: with_retry(set, observed, pool), disruption_budget },
             ))
         };
         observed.facts.pools.iter().filter_map(build).collect()

@@ -15,7 +15,7 @@ use k8s_openapi::{
         apps::v1::{StatefulSet, StatefulSetSpec},
         core::v1::{
             Container, PersistentVolumeClaim, PodSpec, PodTemplateSpec, ResourceRequirements, Secret,
-            SecretVolumeSource, Service, ServiceSpec, Volume, VolumeMount,
+            SecretVolumeSource, Service, ServiceSpec, Volume,
         },
     },
     apimachinery::pkg::apis::meta::v1::{LabelSelector, ObjectMeta},
@@ -166,9 +166,6 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
     let of_members = pod::install_container(cluster, &cluster.default_pool());
     let image = agent_image_of(&member).or_else(|| of_members.image.clone());
     let install = Container { image, resources: Some(resources), ..of_members };
-    // Where the kubelet's directory is `noexec`, programs run only from a read-only mount, because runc drops that
-    // flag there.
-    let read_only = Some(true);
     let server = Container {
         name: "pgbackrest".to_owned(),
         command: Some(vec![
@@ -185,7 +182,9 @@ fn server_pod(cluster: &ValidatedCluster, observed: &ObservedCluster) -> PodSpec
         env: Some(vec![pod::field("POD_IP", "status.podIP")]),
         volume_mounts: Some(vec![
             mount(CLAIM_TEMPLATE, paths::REPOSITORY),
-            VolumeMount { read_only, ..mount(VOLUME_BIN, paths::BIN) },
+            // Where the kubelet's directory is `noexec`, programs run only from a read-only mount, because runc
+            // drops that flag there.
+            pod::read_only(VOLUME_BIN, paths::BIN),
             mount(VOLUME_TLS, paths::TLS),
             mount(VOLUME_TMP, "/tmp"),
         ]),

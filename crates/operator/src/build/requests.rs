@@ -14,6 +14,7 @@ use kube::ResourceExt as _;
 
 use crate::{
     dereference::{ObservedCluster, facts::ClusterFacts},
+    site::requests::NEEDS_PRIMARY,
     validate::cluster::ValidatedCluster,
 };
 
@@ -114,4 +115,20 @@ fn passive_member(name: &str) -> String {
 fn unknown_member(facts: &ClusterFacts, name: &str) -> String {
     let members = wanted_members(facts);
     format!("{name:?} was not a member when the request was made; the members are {}", members.join(", "))
+}
+
+/// Reads and judges a request that needs a primary. A standby site refuses it for good, so that it does not run
+/// after a takeover. `remedy` says what to write if the annotation is unreadable.
+fn decide_at_primary<R: Request, Step>(
+    observed: &ObservedCluster,
+    remedy: &str,
+    judge: impl FnOnce(&R) -> Verdict<Step>,
+) -> Option<Verdict<Step>> {
+    let text = R::text(&observed.cluster)?;
+    let earlier =
+        final_status::<R>(&observed.cluster).map(|status| status.reason == RequestReason::OtherSite);
+    if earlier.unwrap_or_else(|| observed.facts.leadership.is_standby_site()) {
+        return Some(Verdict::new(RequestReason::OtherSite, NEEDS_PRIMARY));
+    }
+    Some(R::parse(text).map_or_else(|error| Verdict::unreadable(&error, remedy), |request| judge(&request)))
 }

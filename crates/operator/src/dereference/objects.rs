@@ -127,9 +127,8 @@ impl ObservedObjects {
     /// The pod names of all members that the record names. An election may need any of them.
     pub fn recorded_members(&self) -> BTreeSet<String> {
         let Some(record) = self.known_record() else { return BTreeSet::new() };
-        let voters = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
         let leader = record.leader.iter().map(|leader| &leader.name);
-        voters.map(|voter| &voter.name).chain(leader).map(|name| name.0.clone()).collect()
+        record.voters().map(|voter| &voter.name).chain(leader).map(|name| name.0.clone()).collect()
     }
 
     pub fn member_settings(&self) -> Option<MemberSettings> {

@@ -44,15 +44,6 @@ impl RequestForSite for SitePromote {
     }
 }
 
-/// The final answer to a request that only a cluster with a leader can carry out.
-pub(crate) fn refuse_at_standby<R: Request, Step>(observed: &ObservedCluster) -> Option<Verdict<Step>> {
-    R::text(&observed.cluster)?;
-    let earlier = final_status::<R>(&observed.cluster).map(|status| status.reason == Reason::OtherSite);
-    earlier
-        .unwrap_or_else(|| observed.facts.leadership.is_standby_site())
-        .then(|| Verdict::new(Reason::OtherSite, NEEDS_PRIMARY))
-}
-
 /// `valid` is `None` if the spec is refused. A switchover is planned, so it can wait for a correction.
 pub(crate) fn switchover(
     observed: &ObservedCluster,

@@ -35,9 +35,8 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
             "{start}, so are the last commits, because they wait for no standby; to keep them, write spec.durability.mode: quorum"
         ));
     }
-    let voters = record.electorates.iter().flat_map(|it| it.members.iter().chain([&it.leader]));
     let outside: BTreeSet<_> =
-        voters.filter(|it| facts.zones.get(&it.name.0) != Some(zone)).cloned().collect();
+        record.voters().filter(|it| facts.zones.get(&it.name.0) != Some(zone)).cloned().collect();
     if !outside.is_empty() && record.electorates.iter().all(|it| it.satisfied_by(&outside)) {
         let message =
             format!("{start}, the members elsewhere can elect a leader that has every acknowledged commit");

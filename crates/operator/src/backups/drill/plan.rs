@@ -100,7 +100,6 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
         return DrillState::blocked("the temporary cluster was deleted during the drill".to_owned());
     }
     let status = temporary.status.clone().unwrap_or_default();
-
     if let Some(refused) = temporary.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
         return DrillState::Blocked { why: refused.message.clone(), timeout: FAILURE_TIMEOUT };
     }

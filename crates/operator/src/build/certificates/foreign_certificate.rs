@@ -39,9 +39,8 @@ pub fn substitute(
     now: Timestamp,
 ) {
     let Some(tls) = &cluster.spec.tls else { return };
-    let current = in_use(observed, now);
     let Some(ForeignCertificate { certificate, key, roots, host }) =
-        read(tls, observed, now).ok().or(current)
+        read(tls, observed, now).ok().or_else(|| in_use(observed, now))
     else {
         return;
     };

@@ -7,17 +7,16 @@
 use api::names;
 use k8s_openapi::api::core::v1::{EnvVar, EnvVarSource, PodSpec, ResourceFieldSelector};
 
+use super::variable;
 use crate::validate::{cluster::ValidatedCluster, memory, pool::ValidatedPool};
 
 /// `pod` already includes `spec.podTemplate`.
 pub(super) fn add_to(pod: &mut PodSpec, cluster: &ValidatedCluster, pool: &ValidatedPool) {
     let postgres = pod.containers.iter_mut().find(|it| it.name == names::CONTAINER);
     let Some(postgres) = postgres.filter(|_| cluster.spec.postgres.is_tuned()) else { return };
-    let literal =
-        |name: &str, value: String| EnvVar { name: name.to_owned(), value: Some(value), value_from: None };
     let resources = postgres.resources.clone().unwrap_or_default();
     let variables = postgres.env.get_or_insert_default();
-    variables.push(literal(names::TUNED_VARIABLE, "true".to_owned()));
+    variables.push(variable(names::TUNED_VARIABLE, "true".to_owned()));
 
     let has_limit = resources.limits.as_ref().is_some_and(|limits| limits.contains_key("memory"));
     // The operator's own default request says nothing about the memory that the user wants to give.
@@ -35,7 +34,7 @@ pub(super) fn add_to(pod: &mut PodSpec, cluster: &ValidatedCluster, pool: &Valid
     let source = EnvVarSource { resource_field_ref: Some(selector), ..EnvVarSource::default() };
     variables.push(EnvVar { name: names::MEMORY_VARIABLE.to_owned(), value: None, value_from: Some(source) });
     let huge_pages = memory::huge_pages(&resources);
-    variables.extend((huge_pages > 0).then(|| literal(names::HUGE_PAGES_VARIABLE, huge_pages.to_string())));
+    variables.extend((huge_pages > 0).then(|| variable(names::HUGE_PAGES_VARIABLE, huge_pages.to_string())));
 }
 
 fn states_request(cluster: &ValidatedCluster, pool: &ValidatedPool) -> bool {

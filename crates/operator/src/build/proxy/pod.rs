@@ -4,11 +4,14 @@
 //! the operator must not do that (K12), so a snapshot test pins the template. Add to it only what a new field
 //! of the spec or a new revision of the agent asks for.
 
-use api::names::{self, labels, paths, ports};
+use api::{
+    member_pod::avoid_nodes_of,
+    names::{self, labels, paths, ports},
+};
 use k8s_openapi::{
     api::core::v1::{
-        Affinity, Container, EnvVar, PodAntiAffinity, PodSecurityContext, PodSpec, PodTemplateSpec, Probe,
-        SeccompProfile, SecretVolumeSource, Volume, VolumeMount,
+        Container, EnvVar, PodAntiAffinity, PodSecurityContext, PodSpec, PodTemplateSpec, Probe,
+        SeccompProfile, SecretVolumeSource, Volume,
     },
     apimachinery::pkg::apis::meta::v1::ObjectMeta,
 };
@@ -17,9 +20,7 @@ use crate::{
     build::{
         certificates::proxy::POSTGRES_AUTHORITIES,
         metadata::{member_selector, proxy_selector},
-        pod::{
-            avoid_nodes_of, default_spread, field, mount, port, probe, requests, requirements, restricted,
-        },
+        pod::{field, port, probe, read_only, requests, requirements, restricted, scheduled, variable},
     },
     validate::cluster::ValidatedCluster,
 };
@@ -44,13 +45,8 @@ pub(super) fn template(
         (labels::MANAGED_BY_KEY, api::MANAGED_BY),
     ];
     let pod_labels = pod_labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
-    let scheduling = proxy.scheduling.clone().unwrap_or_default();
-    let mut affinity: Affinity = scheduling.affinity.unwrap_or_default();
-    affinity.pod_anti_affinity.get_or_insert_with(|| default_anti_affinity(cluster, running));
-    let pod = PodSpec {
+    let mut pod = PodSpec {
         service_account_name: Some(names::proxy(&cluster.name)),
-        automount_service_account_token: Some(false),
-        enable_service_links: Some(false),
         termination_grace_period_seconds: Some(grace_seconds(proxy) + TIME_TO_EXIT_SECONDS),
         // The image names its user, and OpenShift may assign another.
         security_context: Some(PodSecurityContext {
@@ -66,15 +62,10 @@ pub(super) fn template(
             secret_volume(AGENT_TLS.0, names::proxy_client_secret(&cluster.name)),
             secret_volume(SERVER_TLS.0, names::proxy_server_secret(&cluster.name)),
         ]),
-        topology_spread_constraints: scheduling
-            .topology_spread_constraints
-            .or_else(|| Some(default_spread(&proxy_selector(cluster)))),
-        node_selector: (!scheduling.node_selector.is_empty()).then_some(scheduling.node_selector),
-        tolerations: (!scheduling.tolerations.is_empty()).then_some(scheduling.tolerations),
-        affinity: Some(affinity),
-        priority_class_name: scheduling.priority_class_name,
-        ..PodSpec::default()
+        ..scheduled(proxy.scheduling.clone().unwrap_or_default(), &proxy_selector(cluster))
     };
+    let affinity = pod.affinity.get_or_insert_default();
+    affinity.pod_anti_affinity.get_or_insert_with(|| default_anti_affinity(cluster, running));
     PodTemplateSpec {
         metadata: Some(ObjectMeta { labels: Some(pod_labels.into()), ..ObjectMeta::default() }),
         spec: Some(pod),
@@ -107,14 +98,9 @@ fn default_anti_affinity(cluster: &ValidatedCluster, running: Option<&PodSpec>) 
 
 fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> Container {
     let (members, member_host) = super::members_and_host(cluster);
-    let read_only = |(volume, path)| VolumeMount { read_only: Some(true), ..mount(volume, path) };
     let default_resources = || requests(&[("cpu", "100m"), ("memory", "64Mi")]);
     // An older proxy would not start with an unknown flag.
-    let max_pinned = proxy.max_pinned.map(|count| EnvVar {
-        name: "MATRIARCH_MAX_PINNED".to_owned(),
-        value: Some(count.to_string()),
-        value_from: None,
-    });
+    let max_pinned = proxy.max_pinned.map(|count| variable("MATRIARCH_MAX_PINNED", count.to_string()));
     Container {
         name: "proxy".to_owned(),
         image: Some(image),
@@ -158,18 +144,17 @@ fn container(cluster: &ValidatedCluster, proxy: &api::Proxy, image: String) -> C
         readiness_probe: Some(probe("/readyz", ports::HTTP_NAME, 5)),
         resources: Some(proxy.resources.as_ref().map_or_else(default_resources, requirements)),
         security_context: Some(restricted()),
-        volume_mounts: Some([AGENT_TLS, SERVER_TLS].map(read_only).into()),
+        volume_mounts: Some([AGENT_TLS, SERVER_TLS].map(|(volume, path)| read_only(volume, path)).into()),
         ..Container::default()
     }
 }
 
 /// This is a variable, because an older proxy would not start with an unknown flag.
 fn disposable_tables(proxy: &api::Proxy) -> Option<EnvVar> {
-    (!proxy.disposable_tables.is_empty()).then(|| EnvVar {
-        name: "MATRIARCH_DISPOSABLE_TABLES".to_owned(),
+    (!proxy.disposable_tables.is_empty()).then(|| {
         // The kubelet would expand `$(NAME)` and `$$` in a name.
-        value: Some(serde_json::json!(proxy.disposable_tables).to_string().replace('$', r"\u0024")),
-        value_from: None,
+        let tables = serde_json::json!(proxy.disposable_tables).to_string().replace('$', r"\u0024");
+        variable("MATRIARCH_DISPOSABLE_TABLES", tables)
     })
 }
 

@@ -1,12 +1,11 @@
 //! Decides whether a forced promotion is passed on to the members. They decide whether it is granted.
 
 use api::{
-    requests::{Promote, Request as _, RequestReason as Reason, RequestState},
+    requests::{Promote, RequestReason as Reason, RequestState},
     settings::ForcedPromotion,
 };
 
-use super::{Verdict, final_status, how_to_ask, passive_member, unknown_member};
-use crate::site::requests::refuse_at_standby;
+use super::{Verdict, decide_at_primary, final_status, how_to_ask, passive_member, unknown_member};
 use crate::{dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 const EXAMPLE: &str = r#"write for example {"member":"pg-1","epoch":7,"allowDataLoss":true}, with the epoch from status.epoch, or remove it"#;
@@ -16,13 +15,7 @@ pub fn decide(
     observed: &ObservedCluster,
     valid: Option<&ValidatedCluster>,
 ) -> Option<Verdict<ForcedPromotion>> {
-    if let Some(refusal) = refuse_at_standby::<Promote, _>(observed) {
-        return Some(refusal);
-    }
-    Some(match Promote::parse(Promote::text(&observed.cluster)?) {
-        Ok(request) => judge(observed, valid, &request),
-        Err(error) => Verdict::unreadable(&error, EXAMPLE),
-    })
+    decide_at_primary(observed, EXAMPLE, |request: &Promote| judge(observed, valid, request))
 }
 
 fn judge(

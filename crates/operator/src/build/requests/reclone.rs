@@ -9,8 +9,7 @@ use api::{
 };
 use kube::ResourceExt as _;
 
-use super::{ASK_AGAIN, Verdict, final_status, how_to_ask, is_member, unknown_member};
-use crate::site::requests::refuse_at_standby;
+use super::{ASK_AGAIN, Verdict, decide_at_primary, final_status, how_to_ask, is_member, unknown_member};
 use crate::{
     build::plan::{
         actions::PodDeletion,
@@ -31,13 +30,7 @@ pub struct RecloneStep {
 
 /// Returns `None` if there is no request. `valid` is `None` if the spec is refused.
 pub fn decide(observed: &ObservedCluster, valid: Option<&ValidatedCluster>) -> Option<Verdict<RecloneStep>> {
-    if let Some(refusal) = refuse_at_standby::<Reclone, _>(observed) {
-        return Some(refusal);
-    }
-    Some(match Reclone::parse(Reclone::text(&observed.cluster)?) {
-        Ok(request) => judge(observed, valid, &request),
-        Err(error) => Verdict::unreadable(&error, EXAMPLE),
-    })
+    decide_at_primary(observed, EXAMPLE, |request: &Reclone| judge(observed, valid, request))
 }
 
 fn judge(

@@ -1,28 +1,24 @@
 //! Decides whether a requested switchover is passed on to the members. The leader carries it out.
 
 use api::{
-    requests::{Request as _, RequestReason as Reason, RequestState, Switchover},
+    requests::{RequestReason as Reason, RequestState, Switchover},
     settings::RequestedSwitchover,
 };
 use ha::Record;
 
 use super::{
-    CREATED_WITH_CLUSTER, Verdict, final_status, how_to_ask, is_member, passive_member, unknown_member,
+    CREATED_WITH_CLUSTER, Verdict, decide_at_primary, final_status, how_to_ask, is_member, passive_member,
+    unknown_member,
 };
 use crate::dereference::leadership::Leadership;
-use crate::site::requests::refuse_at_standby;
 use crate::{build::logical_slots, dereference::ObservedCluster, validate::cluster::ValidatedCluster};
 
 type SwitchoverVerdict = Verdict<RequestedSwitchover>;
 
 /// Returns `None` if there is no request. `valid` is `None` if the spec is refused.
 pub fn decide(observed: &ObservedCluster, valid: Option<&ValidatedCluster>) -> Option<SwitchoverVerdict> {
-    if let Some(refusal) = refuse_at_standby::<Switchover, _>(observed) {
-        return Some(refusal);
-    }
-    Some(match Switchover::parse(Switchover::text(&observed.cluster)?) {
-        Ok(request) => judge(observed, valid, &request),
-        Err(error) => Verdict::unreadable(&error, &remedy(observed, None)),
+    decide_at_primary(observed, &remedy(observed, None), |request: &Switchover| {
+        judge(observed, valid, request)
     })
 }
 
