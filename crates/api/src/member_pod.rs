@@ -17,14 +17,14 @@ pub fn unready_side_cars(pod: &Pod) -> Vec<&ContainerStatus> {
     containers(pod).filter(|it| is_postgres_ready && !it.ready).collect()
 }
 
+/// The pod's condition of this type, if it has this status.
+pub fn condition<'a>(pod: &'a Pod, type_: &str, status: &str) -> Option<&'a PodCondition> {
+    pod.status.as_ref()?.conditions.iter().flatten().find(|it| it.type_ == type_ && it.status == status)
+}
+
 /// All containers, in the order in which they start.
 pub fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
     pod.status.iter().flat_map(|it| it.init_container_statuses.iter().chain(&it.container_statuses)).flatten()
-}
-
-/// The pod's condition of this type.
-pub fn condition<'a>(pod: &'a Pod, type_: &str) -> Option<&'a PodCondition> {
-    pod.status.as_ref()?.conditions.as_ref()?.iter().find(|condition| condition.type_ == type_)
 }
 
 /// Prefers nodes without the selected pods, each with its weight. This never keeps a pod from running.

@@ -15,6 +15,13 @@ use serde::{Deserialize, Serialize};
 use super::{BackupStatus, FailoverCode, ProblemCode, RefusalCode, RestoreDrillStatus, Restored, WalSwitch};
 use crate::{AgentRevision, databases::Applied, requests::RequestStatus};
 
+impl crate::PostgresCluster {
+    /// The condition of this type in the status.
+    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+        self.status.as_ref()?.conditions.iter().find(|it| it.type_ == type_)
+    }
+}
+
 /// The observed state of the cluster.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -185,11 +192,6 @@ pub struct PostgresClusterStatus {
 }
 
 impl super::PostgresCluster {
-    /// The condition of this type in the status.
-    pub fn condition(&self, type_: &str) -> Option<&Condition> {
-        self.status.as_ref()?.conditions.iter().find(|condition| condition.type_ == type_)
-    }
-
     /// What the status says about each member.
     pub fn reported_members(&self) -> &[MemberStatus] {
         self.status.as_ref().map_or(&[], |status| &status.members)

@@ -363,7 +363,7 @@ pub fn is_unscheduled(pod: &Pod) -> bool {
 }
 
 pub fn scheduling_failure(pod: &Pod) -> Option<&PodCondition> {
-    member_pod::condition(pod, "PodScheduled").filter(|condition| condition.status == "False")
+    member_pod::condition(pod, "PodScheduled", "False")
 }
 
 pub fn pod_phase(pod: &Pod) -> Option<&str> {
@@ -578,6 +578,6 @@ fn unready_since(pod: &Pod) -> Option<&Time> {
     let status = pod.status.as_ref()?;
     let container = status.container_statuses.iter().flatten().find(|it| it.name == names::CONTAINER)?;
     let started = container.state.as_ref()?.running.as_ref()?.started_at.as_ref();
-    let ready = member_pod::condition(pod, "Ready");
+    let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
     started.max(ready.and_then(|ready| ready.last_transition_time.as_ref()))
 }

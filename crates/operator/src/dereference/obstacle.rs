@@ -214,7 +214,7 @@ fn of_start(pod: &Pod, observed: &ObservedObjects) -> Option<PodObstacle> {
     if !is_starting(pod) {
         return None;
     }
-    let has_volumes = condition(pod, "PodReadyToStartContainers").is_some_and(|it| it.status == "True");
+    let has_volumes = condition(pod, "PodReadyToStartContainers", "True").is_some();
     if has_volumes {
         let is_waiting = |container: &&ContainerStatus| {
             container.state.as_ref().is_some_and(|state| state.waiting.is_some())

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{member_pod, names};
+use api::names;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::{Pod, ServiceAccount};
 use kube::ResourceExt as _;
@@ -60,8 +60,9 @@ pub(super) async fn read_account_creation(
 
 /// A pod gets its first token on its node.
 fn scheduled_at(pod: &Pod) -> Option<Timestamp> {
+    let mut conditions = pod.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let scheduled =
-        member_pod::condition(pod, "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
+        conditions.find(|it| it.type_ == "PodScheduled").and_then(|it| it.last_transition_time.as_ref());
     scheduled.or(pod.metadata.creation_timestamp.as_ref()).map(|time| time.0)
 }
 

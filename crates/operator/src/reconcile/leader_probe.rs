@@ -21,7 +21,7 @@ pub(super) async fn probe_if_in_doubt(observed: &ObservedCluster) -> Option<bool
         members.any(|it| it.name == *name && it.problem_code == Some(ProblemCode::NotHeard))
     } else {
         // For a silent node, Kubernetes withdraws only the pod's condition `Ready`.
-        member_pod::condition(pod, "ContainersReady").is_some_and(|it| it.status == "True")
+        member_pod::condition(pod, "ContainersReady", "True").is_some()
     };
     if !is_in_doubt {
         return None;
