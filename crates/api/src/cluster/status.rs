@@ -192,6 +192,11 @@ pub struct PostgresClusterStatus {
 }
 
 impl super::PostgresCluster {
+    /// What the status says about each member.
+    pub fn reported_members(&self) -> &[MemberStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.members)
+    }
+
     /// The logical slots that a leader has last reported.
     pub fn logical_slots(&self) -> &[super::LogicalSlotStatus] {
         self.status.as_ref().and_then(|status| status.logical_slots.as_deref()).unwrap_or_default()

@@ -61,10 +61,12 @@ pub(super) async fn reconcile(
     //
     // Suppose that we removed the entry only at the end. We find no resources. Then a user creates one, and
     // the watch adds its namespace to the entry. Then we remove the entry, and the new resource is forgotten.
-    let Some(from) = context.referenced_clusters().remove(&key) else { return Ok(Action::await_change()) };
+    let Some(from) = context.referenced_clusters.lock().remove(&key) else {
+        return Ok(Action::await_change());
+    };
     let result = with_timeout(reconcile_resources(context, &key.0, &key.1, &from)).await;
     if !matches!(result, Ok(None)) {
-        context.referenced_clusters().entry(key).or_default().extend(from);
+        context.referenced_clusters.lock().entry(key).or_default().extend(from);
     }
     Ok(result?.unwrap_or_else(Action::await_change))
 }
@@ -168,7 +170,7 @@ impl Round<'_> {
         }
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
         let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, &cluster.spec));
-        let Some(address) = address.filter(|_| oldest_agent.is_some()) else {
+        let Some(address) = address.filter(|_| pinned.is_some()) else {
             let why = format!("the cluster {name} is not set up yet; its conditions say what it waits for");
             self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));
