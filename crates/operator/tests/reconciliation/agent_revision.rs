@@ -21,6 +21,7 @@ use crate::common::{
 
 mod held;
 mod proxies;
+mod way_out;
 
 const OLD_IMAGE: &str = "registry.test/matriarch:0";
 const OWN: &str = "  podTemplate: {spec: {initContainers: [{name: install-agent, image: mine}]}}";
@@ -163,8 +164,9 @@ fn a_stopped_cluster_gets_the_current_agent_and_only_later_a_new_image() {
     objects.stateful_set.as_mut().unwrap().spec.replicas = Some(0);
     for _ in 0..2 {
         let mut observed = observed_at(Timestamp::UNIX_EPOCH, &with_spec(""), &objects);
+        let validation = validate(&observed, &newer);
         forget_old_templates(&mut observed, &newer);
-        let desired = build(&observed, &validate(&observed, &newer), &OperatorPods::default()).unwrap();
+        let desired = build(&observed, &validation, &OperatorPods::default()).unwrap();
         assert_eq!(desired.members.settings.oldest_agent, AgentRevision::CURRENT);
         assert_eq!(desired.cluster.image, "registry.test/postgres:17");
         let (set, templates) = (desired.members.stateful_set, desired.members.templates);

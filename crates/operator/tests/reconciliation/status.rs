@@ -271,6 +271,7 @@ fn l2_a_status_that_says_nothing_new_is_not_written() {
     there.master = Some("pg-0".to_owned());
     there.epoch = Some(3);
     there.databases = vec![api::databases::Applied::default()];
+    there.roles_without_resource = vec!["orders".to_owned()];
     cluster.status = Some(there);
     let again = status_of(&cluster, &healthy());
     assert!(!differs(cluster.status.as_ref(), &again));
