@@ -84,11 +84,11 @@ async fn reconcile_cluster(cluster: &PostgresCluster, context: &ReconcileContext
         ControlFlow::Continue(ask_again) => ask_again,
         ControlFlow::Break(action) => return Ok(action),
     };
-    forget_old_templates(&mut observed, &context.defaults);
     if let Some(queue) = &context.update_queue {
         observed.turn = queue.ask(&observed, &context.defaults);
     }
     let validation = validate(&observed, &context.defaults);
+    forget_old_templates(&mut observed, &context.defaults);
     let desired = build(&observed, &validation, &context.operator_pods);
     let mut applied = Box::pin(apply(&context.applier, &observed, desired.as_ref())).await;
     Box::pin(apply_hold(calls, &observed, &validation, &mut applied)).await;

@@ -161,6 +161,11 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     // A major upgrade changes the stored choices even while the spec is refused.
     let upgraded = facts.upgrade.as_ref().and(objects.templates.as_ref()).and_then(Choices::from_config_map);
     let kept = inputs.hold.as_ref().map(|hold| &*hold.choices).or(upgraded.as_ref());
+    // 0.2.0 has reported 0 for a revision that it did not know, for which the cluster would pass as held.
+    let mut pinned_before = before.pinned;
+    if let Some(pinned) = pinned_before.as_mut().filter(|it| !it.oldest_agent.is_supported()) {
+        pinned.oldest_agent = inputs.oldest_agent.unwrap_or(pinned.oldest_agent);
+    }
     PostgresClusterStatus {
         observed_generation: cluster.metadata.generation,
         phase: Some(ready::phase(inputs)),
@@ -183,7 +188,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
         correctable: inputs.correctable.clone(),
         requests: inputs.requests.clone(),
         upgrade: inputs.upgrade.clone(),
-        pinned: inputs.choices.as_ref().or(kept).map(Choices::to_status).or(before.pinned),
+        pinned: inputs.choices.as_ref().or(kept).map(Choices::to_status).or(pinned_before),
         pod_check: Some(Box::new(pod_check(inputs))),
         conditions: merge(&before.conditions, conditions::all(inputs), cluster.metadata.generation, *now),
         ..PostgresClusterStatus::default()
@@ -209,13 +214,16 @@ pub fn differs(current: Option<&PostgresClusterStatus>, wanted: &PostgresCluster
     sorted(&operators_part(current)) != sorted(wanted)
 }
 
+/// Names every field, so that a new one does not compile until it has an owner.
 fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
+    let own = current.clone();
     PostgresClusterStatus {
         master: None,
         epoch: None,
         timeline: None,
         members: Vec::new(),
         databases: Vec::new(),
+        roles_without_resource: Vec::new(),
         backup: None,
         restored: None,
         import: None,
@@ -228,7 +236,22 @@ fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
         upgrade_report: None,
         restore_drill: None,
         last_failover: None,
-        ..current.clone()
+        observed_generation: own.observed_generation,
+        phase: own.phase,
+        instances: own.instances,
+        ready_instances: own.ready_instances,
+        selector: own.selector,
+        faulty_volumes: own.faulty_volumes,
+        last_remount: own.last_remount,
+        electorates: own.electorates,
+        upgrade: own.upgrade,
+        last_data_loss: own.last_data_loss,
+        system_identifier: own.system_identifier,
+        pinned: own.pinned,
+        pod_check: own.pod_check,
+        correctable: own.correctable,
+        requests: own.requests,
+        conditions: own.conditions,
     }
 }
 

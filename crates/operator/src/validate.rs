@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 
 use api::{
-    FixedField, PostgresCluster, PostgresClusterSpec, names,
+    AgentRevision, FixedField, PostgresCluster, PostgresClusterSpec, names,
     names::labels,
     parameters::{self, hba},
     requests::{Request as _, RotateCa},
@@ -65,6 +65,8 @@ pub struct Validation {
     pub cluster: Result<ValidatedCluster, SpecRefusal>,
     /// Set if the members' agent is too old. Even an accepted spec is then not applied.
     pub hold: Option<Hold>,
+    /// The lowest revision among the members, also if the spec is refused.
+    pub oldest_agent: Option<AgentRevision>,
     /// How the image of PostgreSQL compares with the operator's default.
     pub image: ImageReport,
     /// The fields that a user may correct although there is data.
@@ -111,8 +113,8 @@ pub fn validate(observed: &ObservedCluster, defaults: &Defaults) -> Validation {
         correctable: fixed_fields::find_correctable(observed, &earlier),
         is_login_assumed: earlier.is_login_forgotten
             && observed.cluster.spec.postgres.superuser_login.is_none(),
-        // With a refused spec, the members could not start again.
-        hold: earlier.hold.map(|hold| Hold { stops: hold.stops && cluster.is_ok(), ..hold }),
+        oldest_agent: earlier.choices.as_ref().map(Choices::oldest_agent),
+        hold: earlier.hold.map(|hold| hold.with_obstacle(observed, cluster.as_ref().ok())),
         cluster,
     }
 }
@@ -164,7 +166,8 @@ fn validate_or_keep_template(
     let validate = |defaults: &Defaults| validate_spec(&resolved, identity.as_deref(), defaults, earlier);
     match validate(defaults) {
         Err(refusal @ SpecRefusal::HostAccess { .. })
-            if observed.objects.template_memory().last_good.is_some() =>
+            if observed.objects.template_memory().last_good.is_some()
+                && !earlier.is_stopped_with_old_agent() =>
         {
             let mut cluster = validate(&Defaults { allow_host_access: true, ..defaults.clone() })?;
             cluster.pod_template_refusal = Some(refusal.to_string());

@@ -1,7 +1,9 @@
 //! The writes for a cluster that is [held](crate::validate::hold), beyond those for a refused spec.
 
+use api::names::labels::AGENT_REVISION;
 use futures::TryFutureExt as _;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
+use kube::ResourceExt as _;
 use kubernetes::Calls;
 use serde_json::json;
 
@@ -25,6 +27,16 @@ pub async fn apply_hold(
         return;
     }
     let objects = &observed.objects;
+    // With this note, the hold lasts when the user states a newer revision for another image.
+    if let Some(old) =
+        hold.choices.own_agent_revision.filter(|it| !it.is_supported()).map(|it| it.to_string())
+        && let Some(set) =
+            objects.stateful_set.as_ref().filter(|it| it.annotations().get(AGENT_REVISION) != Some(&old))
+    {
+        let patch = json!({"metadata": {"uid": set.metadata.uid, "annotations": {AGENT_REVISION: old}}});
+        let note = merge_patch(calls, "annotate a StatefulSet", set, &patch);
+        duties.run(Duty::Stop, note.map_err(ApplyError::failed_to("note the agent's revision"))).await;
+    }
     let sets = objects.stateful_set.iter().chain(objects.pools.stateful_sets.values());
     let running: Vec<_> = sets.filter(|set| hold.stops && set.spec.replicas != Some(0)).collect();
     for set in running {

@@ -66,7 +66,8 @@ impl PoolTemplates {
         let current = all.named.iter_mut().filter(|(id, _)| !is_old(id)).map(|(_, active)| active);
         for active in current.chain([&mut all.default]) {
             // A new pool clones the data of the default pool.
-            mark_if_new(&mut active.template, active.memory.last_good.as_ref().or(memory.last_good.as_ref()));
+            let last_good = active.memory.last_good.as_ref().or(memory.last_good.as_ref());
+            mark_if_new(&mut active.template, last_good, cluster.choices.proved_image.as_deref());
         }
         // Stopping a pool of spares frees the others from its failure. Stopping the cluster does not.
         let is_halted = |pool: &PoolFacts| {

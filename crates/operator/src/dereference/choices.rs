@@ -50,6 +50,9 @@ pub struct Choices {
     /// is nothing to roll back to meanwhile.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub is_agent_unproved: bool,
+    /// While the agent is unproved, the PostgreSQL image of the forgotten last good template. Members check any other.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proved_image: Option<String>,
     /// Whether the platform (OpenShift) assigns the user and group IDs. If false, the spec's defaults apply.
     /// This choice never changes once there is data, because PostgreSQL must own its files.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]

@@ -120,7 +120,7 @@ pub fn is_starting(pod: &Pod) -> bool {
 }
 
 /// The pod's node, if it is gone or its kubelet has stopped reporting.
-fn silent_node<'a>(pod: &'a Pod, observed: &ObservedObjects) -> Option<&'a String> {
+pub(crate) fn silent_node<'a>(pod: &'a Pod, observed: &ObservedObjects) -> Option<&'a String> {
     pod.spec.as_ref()?.node_name.as_ref().filter(|name| match observed.nodes.get(*name) {
         Some(NodeLookup::Known(node)) => node.silent,
         Some(NodeLookup::Missing) => true,

@@ -32,23 +32,18 @@ pub(super) fn agent_outdated(inputs: &StatusInputs<'_>) -> Option<WantedConditio
 }
 
 pub(super) fn describe_hold(hold: &Hold) -> String {
-    let next = match hold.unfinished {
-        _ if hold.choices.own_agent_revision.is_some_and(|it| !it.is_supported()) => {
-            format!("set `instances: 0`, {}, and start the cluster", how_to_update_own_image())
-        }
-        Some(operation) => format!(
-            "`instances: 0` waits for the end of the {operation}; if that does not come, finish it and restart the \
-             members under the operator's last release"
+    let waits = match (hold.unfinished, &hold.obstacle) {
+        (Some(operation), _) => format!(
+            "; but the stop waits for the end of the {operation}; if that does not come, create a new cluster from a \
+             backup or the import's source, or see docs/upgrade.md#a-held-cluster"
         ),
-        None => {
-            "set `instances: 0`, wait for the phase Stopped, and set it back, which gives them the current \
-                 agent; to avoid that pause, restart them under the operator's last release instead"
-                .to_owned()
-        }
+        (None, Some(obstacle)) => format!("; but the stop waits, because {obstacle}"),
+        (None, None) => String::new(),
     };
     format!(
         "members have an agent of revision {}, and this operator needs {} or later, so it changes nothing but \
-         certificates and the size of volumes; {next}",
+         certificates and the size of volumes; to give them a newer agent, set `instances: 0`, wait for the phase \
+         Stopped, and set it back{waits}",
         hold.choices.oldest_agent(),
         AgentRevision::PREVIOUS
     )

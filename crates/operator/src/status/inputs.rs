@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use api::{
-    FixedField, MemberStatus, conditions::reasons, major_upgrade::UpgradeStatus, requests::RequestStatus,
+    AgentRevision, FixedField, MemberStatus, conditions::reasons, major_upgrade::UpgradeStatus,
+    requests::RequestStatus,
 };
 use kubernetes::endpoint_slices::{IpFamily, slice_name};
 
@@ -26,6 +27,8 @@ pub struct StatusInputs<'a> {
     /// Version and images that the operator chose; `None` when the spec is refused or the cluster is held.
     pub choices: Option<Choices>,
     pub hold: Option<Hold>,
+    /// The lowest revision among the members, also if the spec is refused.
+    pub oldest_agent: Option<AgentRevision>,
     pub progress: Progress,
     /// Why the spec's pod template was rolled back.
     pub halted: Option<String>,
@@ -68,6 +71,7 @@ impl<'a> StatusInputs<'a> {
             observed,
             choices: None,
             hold: None,
+            oldest_agent: None,
             progress: Progress::Settled,
             halted: None,
             held: None,
@@ -101,6 +105,7 @@ impl<'a> StatusInputs<'a> {
         let inputs = Self {
             image: validation.image.clone(),
             hold: validation.hold.clone(),
+            oldest_agent: validation.oldest_agent,
             correctable: validation.correctable.clone(),
             lost_record,
             resize_obstacle: match &validation.cluster {
@@ -134,7 +139,8 @@ impl<'a> StatusInputs<'a> {
             let progress = major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned);
             let of_hold = hold.map(|hold| (reasons::AGENT_TOO_OLD, describe_hold(hold)));
             let refusal = validation.cluster.as_ref().err().map(refuse).or(of_hold);
-            return Self { progress, refusal, ..inputs };
+            let halted = hold.and_then(|hold| hold.halted.clone());
+            return Self { progress, halted, refusal, ..inputs };
         };
         let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
         let refused_template = desired.cluster.pod_template_refusal.clone();

@@ -21,11 +21,22 @@ pub(super) fn own_image(cluster: &PostgresCluster) -> Option<String> {
     image_in_template(cluster, "initContainers", names::INSTALL_CONTAINER)
 }
 
-pub(super) fn of_own_image(cluster: &PostgresCluster, defaults: &Defaults) -> Option<AgentRevision> {
-    if own_image(cluster)? == defaults.agent_image {
+pub(super) fn of_own_image(
+    cluster: &PostgresCluster,
+    earlier: Option<&Choices>,
+    defaults: &Defaults,
+) -> Option<AgentRevision> {
+    let own = own_image(cluster)?;
+    if own == defaults.agent_image {
         return Some(AgentRevision::CURRENT);
     }
-    Some(noted_on(cluster).unwrap_or(AgentRevision::PREVIOUS))
+    let known_old = earlier.filter(|it| it.agent_image == own && !it.agent_revision.is_supported());
+    Some(
+        known_old
+            .map(|it| it.agent_revision)
+            .or_else(|| noted_on(cluster))
+            .unwrap_or(AgentRevision::PREVIOUS),
+    )
 }
 
 fn noted_on(object: &impl ResourceExt) -> Option<AgentRevision> {
@@ -54,15 +65,19 @@ pub(super) fn update(choices: &mut Choices, observed: &ObservedCluster, defaults
     let former = choices.former_agent_revision.map(|it| corrected(it, good.as_ref().or(in_force)));
     let former = former.filter(|it| !is_guess(it));
     choices.former_agent_revision = former;
-    let oldest = choices.oldest_agent();
+    // A held cluster stores no choices, so only this note remembers an own image that was stated to be old.
+    let noted = objects.stateful_set.as_ref().and_then(noted_on);
+    let oldest = choices.oldest_agent().min(noted.unwrap_or(AgentRevision::CURRENT));
 
     if own.is_none() && choices.own_agent_revision.is_some() {
         // The pods are replaced anyway, and the stored image may be years old.
         choices.agent_image.clone_from(&defaults.agent_image);
         choices.agent_revision = AgentRevision::CURRENT;
     }
-    choices.own_agent_revision = of_own_image(cluster, defaults);
-    choices.is_agent_unproved &= good.is_none();
+    choices.own_agent_revision = of_own_image(cluster, Some(&*choices), defaults);
+    if good.is_some() {
+        (choices.is_agent_unproved, choices.proved_image) = (false, None);
+    }
 
     let Some(proved) = good.as_ref().and_then(agent_image_of) else { return };
     let wanted = own.unwrap_or_else(|| choices.agent_image.clone());

@@ -62,6 +62,7 @@ impl EarlierChoices {
         if let Some(choices) = &mut choices {
             major_upgrade::advance(choices, observed);
             agent_revision::update(choices, observed, defaults);
+            keep_proved_default(choices, observed);
         }
         if let Some(choices) = &mut choices
             && let Some(version) = cluster.spec.version.filter(|version| *version != choices.version)
@@ -115,6 +116,25 @@ impl EarlierChoices {
             triggers: stored().map_or_else(|| derive_triggers(observed), |stored| stored.triggers),
         }
     }
+
+    /// A cluster that is too old and not held is stopped, so its former agent never runs again.
+    pub(super) fn is_stopped_with_old_agent(&self) -> bool {
+        self.hold.is_none() && self.choices.as_ref().is_some_and(|it| !it.oldest_agent().is_supported())
+    }
+}
+
+/// The start after a hold cannot be rolled back, so it takes no default image that is new or was given up.
+fn keep_proved_default(choices: &mut Choices, observed: &ObservedCluster) {
+    let ObservedCluster { cluster, objects, .. } = observed;
+    if !choices.oldest_agent().is_supported()
+        && choices.upgrade.is_none()
+        && cluster.spec.image.is_none()
+        && image_in_pod_template(cluster).is_none()
+        && (choices.image.is_none() || objects.template_memory().given_up.is_some())
+        && let Some(good) = objects.last_good_pod()
+    {
+        choices.image = image_of(&good.containers, names::CONTAINER);
+    }
 }
 
 /// A passive member does not count, because it is no reason to replace the primary. During the pause of a
@@ -137,7 +157,13 @@ pub fn choose(
     earlier: &EarlierChoices,
     defaults: &Defaults,
 ) -> Result<(Choices, String), SpecRefusal> {
-    let EarlierChoices { update, is_agent_lost, has_old_sidecar, hold, triggers, .. } = earlier;
+    let EarlierChoices { update, is_agent_lost, has_old_sidecar, hold, triggers, working_image, .. } =
+        earlier;
+    let is_too_old = earlier.is_stopped_with_old_agent();
+    let own_agent_revision = agent_revision::of_own_image(cluster, earlier.choices.as_ref(), defaults);
+    if let Some(old) = own_agent_revision.filter(|it| !it.is_supported() && hold.is_none()) {
+        return Err(SpecRefusal::OwnAgentTooOld(old));
+    }
     let earlier = &major_upgrade::with_target(&cluster.spec, earlier, defaults)?;
     let upgrade = earlier.as_ref().and_then(|earlier| earlier.upgrade.clone());
     let stored_image = earlier.as_ref().and_then(|earlier| earlier.image_despite(&cluster.spec));
@@ -174,8 +200,6 @@ pub fn choose(
     let is_current = |earlier: &Choices| {
         earlier.agent_image == defaults.agent_image && earlier.agent_revision == AgentRevision::CURRENT
     };
-    let is_too_old = hold.is_none() && earlier.as_ref().is_some_and(|it| !it.oldest_agent().is_supported());
-    // A cluster that is too old and not held is stopped, so its former agent never runs again.
     let (agent_image, agent_revision, former_agent_revision) = match earlier.as_ref().filter(|_| !is_too_old)
     {
         Some(earlier) if hold.is_some() || is_current(earlier) || (!is_agent_lost && is_kept(earlier)) => {
@@ -192,8 +216,13 @@ pub fn choose(
         superuser_login,
         agent_revision,
         former_agent_revision,
-        own_agent_revision: agent_revision::of_own_image(cluster, defaults),
+        own_agent_revision,
         is_agent_unproved: is_too_old || earlier.as_ref().is_some_and(|it| it.is_agent_unproved),
+        proved_image: if is_too_old {
+            working_image.clone()
+        } else {
+            earlier.as_ref().and_then(|it| it.proved_image.clone())
+        },
         assigned_user,
         // `super::growth` decides these.
         grown_sizes: BTreeMap::new(),
@@ -261,6 +290,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
         former_agent_revision: is_rolling.then_some(oldest_agent),
         own_agent_revision: None,
         is_agent_unproved: false,
+        proved_image: None,
         agent_image: agent_image.unwrap_or_else(|| defaults.agent_image.clone()),
         assigned_user: note.map_or(is_user_assigned, |note| note.assigned_user),
         superuser_login: earlier_login(observed).unwrap_or(SuperuserLogin::Local),

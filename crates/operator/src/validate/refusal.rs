@@ -142,6 +142,11 @@ pub enum SpecRefusal {
         "podTemplate: a pod could reach its node with {fields}, which the pod security standard baseline forbids; remove it, or allow it to every cluster with the chart's value podTemplate.allowHostAccess: true"
     )]
     HostAccess { fields: String },
+    #[error(
+        "podTemplate: the agent's image has revision {0}, which this operator cannot run; remove it, or name a newer one and write its revision into the annotation {annotation}",
+        annotation = api::names::labels::AGENT_REVISION
+    )]
+    OwnAgentTooOld(api::AgentRevision),
     #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
     Several(Vec<SpecRefusal>),
 }
