@@ -30,6 +30,18 @@ impl fmt::Display for Epoch {
 #[serde(transparent)]
 pub struct Timeline(pub u32);
 
+impl Timeline {
+    /// The timeline with which the name of a WAL segment or a history file begins.
+    pub fn of_wal_file(name: &str) -> Option<Self> {
+        u32::from_str_radix(name.get(..8)?, 16).ok().map(Self)
+    }
+
+    /// The timeline of a history file; `None` for other files.
+    pub fn of_history_file(name: &str) -> Option<Self> {
+        Self::of_wal_file(name.strip_suffix(".history")?)
+    }
+}
+
 impl fmt::Display for Timeline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
@@ -223,6 +235,14 @@ mod tests {
             assert_eq!(Lsn(n).to_string().parse::<Lsn>().unwrap(), Lsn(n));
         }
         assert!("16".parse::<Lsn>().is_err() && "g/0".parse::<Lsn>().is_err());
+    }
+
+    #[test]
+    fn the_name_of_a_wal_file_begins_with_its_timeline() {
+        let read = |name| (Timeline::of_wal_file(name), Timeline::of_history_file(name));
+        assert_eq!(read("0000000A00000016000000B3"), (Some(Timeline(10)), None));
+        assert_eq!(read("0000000A.history"), (Some(Timeline(10)), Some(Timeline(10))));
+        assert_eq!(read("archive_status"), (None, None));
     }
 
     #[test]

@@ -9,7 +9,7 @@ use api::{
     },
     names::{self, labels},
 };
-use ha::BackupDirectory;
+use ha::{BackupDirectory, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
@@ -236,7 +236,7 @@ fn find_repository<'a>(cluster: &'a PostgresCluster, object: &PostgresBackup) ->
 
 fn completed(repository: &RepositoryStatus, backup: &StoredBackup) -> PostgresBackupStatus {
     let damaged = "pages of the database had wrong checksums: look for damaged disks, and check the data with pg_amcheck";
-    let timeline = backup.last_segment.as_ref().and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
+    let timeline = backup.last_segment.as_deref().and_then(Timeline::of_wal_file);
     let abandoned = timeline.filter(|_| backup.abandoned).map(|timeline| {
         format!("a failover has abandoned the WAL in which this backup ends: to restore it, set bootstrap.restore.target.timeline to {timeline}")
     });

@@ -96,8 +96,7 @@ pub async fn written_timeline(session: &Session) -> Result<Timeline, SqlError> {
 }
 
 pub(crate) fn timeline_of_wal_file(what: &'static str, file: String) -> Result<Timeline, SqlError> {
-    let digits = file.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
-    digits.map(Timeline).ok_or(SqlError::Answer { what, value: file })
+    Timeline::of_wal_file(&file).ok_or(SqlError::Answer { what, value: file })
 }
 
 pub async fn in_recovery(session: &Session) -> Result<bool, SqlError> {

@@ -185,10 +185,9 @@ impl Spool {
         let files = durable::list_entries(&self.directory(), fs::FileType::is_file)?;
         let (mut segments, mut histories) = (Vec::new(), Vec::new());
         for (name, path) in files {
-            let history = name.strip_suffix(".history").and_then(|id| u32::from_str_radix(id, 16).ok());
             match self.segment.parse_file_name(name.trim_end_matches(PARTIAL)) {
                 Some((timeline, number)) if timeline > kept || number > last => segments.push(path),
-                None if history.is_some_and(|id| Timeline(id) > kept) => histories.push(path),
+                None if Timeline::of_history_file(&name) > Some(kept) => histories.push(path),
                 _ => {}
             }
         }

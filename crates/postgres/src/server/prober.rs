@@ -12,6 +12,7 @@ use crate::files::layout::Layout;
 use crate::replication::standbys::{WalsenderRow, walsenders};
 use crate::server::replication_connection::{ReplicationConnection, ReplicationConnectionError};
 use crate::server::session::{ConnectError, Session, SqlError, column, lsn_column};
+use crate::wal::timeline_history;
 
 /// The state of the server at one moment.
 #[derive(Debug, Clone, PartialEq)]
@@ -213,7 +214,7 @@ impl Prober {
 
 /// Replay leaves its target timeline only after it has found the next one's history file (P11).
 async fn has_successor(session: &Session, timeline: Timeline) -> Result<bool, SqlError> {
-    let file = format!("pg_wal/{:08X}.history", timeline.0.saturating_add(1));
+    let file = format!("pg_wal/{}", timeline_history::file_name(Timeline(timeline.0.saturating_add(1))));
     session.value(WHAT, "SELECT (pg_stat_file($1, true)).size IS NOT NULL", &[&file]).await
 }
 

@@ -60,8 +60,7 @@ pub fn remove_timelines_above(wal: &Path, timeline: Timeline) -> Result<(), Dura
 
 fn files_above(wal: &Path, timeline: Timeline) -> Result<Vec<(Timeline, PathBuf)>, DurableError> {
     let files = durable::list_entries(wal, FileType::is_file)?.into_iter();
-    let files = files
-        .filter_map(|(name, path)| Some((Timeline(u32::from_str_radix(name.get(..8)?, 16).ok()?), path)));
+    let files = files.filter_map(|(name, path)| Some((Timeline::of_wal_file(&name)?, path)));
     let mut files: Vec<_> = files.filter(|(of, _)| *of > timeline).collect();
     files.sort();
     Ok(files)

@@ -106,13 +106,8 @@ async fn read_start_notice(
     Ok(None)
 }
 
-/// The timeline of a segment or a history file.
-pub(crate) fn timeline_of(file: &str) -> Option<Timeline> {
-    u32::from_str_radix(file.get(..8)?, 16).ok().map(Timeline)
-}
-
 pub(crate) fn end_of(backup: &BackupInfo) -> anyhow::Result<Position> {
-    let Some(timeline) = backup.archive.stop.as_deref().and_then(timeline_of) else {
+    let Some(timeline) = backup.archive.stop.as_deref().and_then(Timeline::of_wal_file) else {
         anyhow::bail!("the backup does not name its last WAL segment")
     };
     Ok(Position { timeline, lsn: backup.lsn.stop.parse()? })

@@ -14,7 +14,7 @@ use backup::{Info, PgBackRest};
 use ha::{Instant, Timeline};
 use jiff::Timestamp;
 
-use super::lineage::{EarlierDirectory, Lineage, timeline_of};
+use super::lineage::{EarlierDirectory, Lineage};
 use crate::acts::act_progress::ActProgress;
 use crate::backups::{BackupContext, open};
 
@@ -106,7 +106,7 @@ impl<'a> Source<'a> {
 
     /// The only directory to ask for this file of the archive. In another, that name may hold abandoned WAL.
     pub(crate) fn directory_of(&self, file: &str) -> &PgBackRest {
-        let earlier = timeline_of(file).and_then(|timeline| self.earlier_with(timeline));
+        let earlier = Timeline::of_wal_file(file).and_then(|timeline| self.earlier_with(timeline));
         earlier.map_or(&self.repository, |it| &it.repository)
     }
 

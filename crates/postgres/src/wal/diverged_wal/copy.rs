@@ -145,8 +145,7 @@ fn is_written(path: &Path, start: Lsn) -> io::Result<bool> {
 fn histories(wal: &Path, fork: Option<Position>) -> Result<Vec<LogFile>, DurableError> {
     let mut found = Vec::new();
     for (name, path) in list_entries(wal, FileType::is_file)? {
-        let timeline = name.strip_suffix(".history").and_then(|hex| u32::from_str_radix(hex, 16).ok());
-        if timeline.is_some_and(|t| fork.is_none_or(|fork| Timeline(t) > fork.timeline)) {
+        if Timeline::of_history_file(&name) > fork.map(|fork| fork.timeline) {
             let bytes = fs::metadata(&path).map_err(DurableError::at("look at", &path))?.len();
             found.push(LogFile { name, bytes });
         }

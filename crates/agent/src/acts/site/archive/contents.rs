@@ -54,10 +54,6 @@ fn directory_of(root: &PgBackRest, tenure: &Tenure) -> PgBackRest {
     root.below(&tenure.directory().to_string())
 }
 
-fn timeline_of(segment: &str) -> Option<Timeline> {
-    u32::from_str_radix(segment.get(..8)?, 16).ok().map(Timeline)
-}
-
 /// Needs only listings, so no damaged file hides the answer. Calls `on_answer` after each of them.
 pub(crate) async fn read_last_segment(
     root: &PgBackRest,
@@ -68,7 +64,7 @@ pub(crate) async fn read_last_segment(
     for (owner, fork) in lineage(start) {
         let archive = directory_of(root, owner);
         let mut directories = archive.segment_directories(&info).await?;
-        directories.retain(|name| fork.is_none_or(|fork| timeline_of(name) <= Some(fork.timeline)));
+        directories.retain(|name| fork.is_none_or(|fork| Timeline::of_wal_file(name) <= Some(fork.timeline)));
         on_answer();
         while let Some(directory) = directories.pop_last() {
             if let Some((name, file)) = archive.segments_beside(&info, &directory).await?.pop_last() {
@@ -107,7 +103,7 @@ pub(crate) async fn read_contents(root: &PgBackRest, start: &StartNotice) -> Con
 fn intact_backups(info: &Info, limit: Option<Position>) -> impl Iterator<Item = (&BackupInfo, Position)> {
     let intact = info.backup.iter().rev().filter(move |it| it.error != Some(true) && info.has_wal_of(it));
     intact.filter_map(move |backup| {
-        let timeline = timeline_of(backup.archive.stop.as_ref()?)?;
+        let timeline = Timeline::of_wal_file(backup.archive.stop.as_ref()?)?;
         let end = Position { timeline, lsn: backup.lsn.stop.parse().ok()? };
         limit.is_none_or(|limit| end <= limit).then_some((backup, end))
     })
