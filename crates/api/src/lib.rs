@@ -32,7 +32,6 @@ mod schema;
 pub mod settings;
 pub mod site;
 mod size;
-pub mod text;
 pub mod trial_restore;
 pub mod volume_deletion;
 

@@ -46,9 +46,9 @@ impl EventRecorder {
                 Severity::Normal => EventType::Normal,
                 Severity::Warning => EventType::Warning,
             },
-            reason: truncate(reason, 128),
-            note: (!note.is_empty()).then(|| truncate(note, 1024)),
-            action: truncate(action, 128),
+            reason: text::first_bytes(reason, 128).to_owned(),
+            note: (!note.is_empty()).then(|| text::first_bytes(note, 1024).to_owned()),
+            action: text::first_bytes(action, 128).to_owned(),
             secondary: None,
         };
         let reference = on.object_ref(&());
@@ -57,20 +57,5 @@ impl EventRecorder {
         if let Err(error) = published.await {
             tracing::warn!(reason, error = %error.message(), "cannot send an Event");
         }
-    }
-}
-
-/// Truncates `text` at a character boundary to at most `bytes` bytes.
-fn truncate(text: &str, bytes: usize) -> String {
-    let end = text.char_indices().map(|(at, c)| at + c.len_utf8()).take_while(|end| *end <= bytes).last();
-    text.get(..end.unwrap_or(0)).unwrap_or_default().to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn a_long_note_is_cut_between_characters() {
-        assert_eq!(super::truncate("äöü", 5), "äö");
-        assert_eq!(super::truncate("abc", 5), "abc");
     }
 }

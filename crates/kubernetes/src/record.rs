@@ -14,7 +14,7 @@ use k8s_openapi::{
     api::coordination::v1::{Lease, LeaseSpec},
     apimachinery::pkg::apis::meta::v1::{MicroTime, ObjectMeta},
 };
-use std::{error::Error, sync::Arc};
+use std::sync::Arc;
 use thiserror::Error;
 
 /// The annotation that holds the record as JSON. The Lease's spec only mirrors parts of the record.
@@ -90,12 +90,12 @@ impl RecordRead {
         }
         match parse_lease(lease) {
             Ok(snapshot) => Self::Known(snapshot),
-            Err(why) => Self::Tampered { why: error_chain(&why) },
+            Err(why) => Self::Tampered { why: text::report(&why) },
         }
     }
 
     fn of_error(error: &CallError) -> Self {
-        Self::Unknown { why: error_chain(error), denied: error.class() == ErrorClass::Denied }
+        Self::Unknown { why: text::report(error), denied: error.class() == ErrorClass::Denied }
     }
 
     /// Converts this read into the input of `ha::decide`. `confirmed_at` is when the read request started.
@@ -288,7 +288,7 @@ impl RecordStore {
         metadata.managed_fields = None;
         let lease = match lease_with_record("swap record", metadata, wanted, Some(on)) {
             Ok(lease) => lease,
-            Err(error) => return Swapped::Refused { why: error_chain(&error) },
+            Err(error) => return Swapped::Refused { why: text::report(&error) },
         };
         let api = self.calls.api::<Lease>(&self.namespace);
         let params = FieldManager::AGENT.post_params();
@@ -307,9 +307,10 @@ impl RecordStore {
                     self.resolve_swap(wanted).await
                 }
                 ErrorClass::Invalid => Swapped::Refused { why: error.message() },
-                ErrorClass::Denied | ErrorClass::Unknown => {
-                    Swapped::Unknown { why: error_chain(&error), denied: error.class() == ErrorClass::Denied }
-                }
+                ErrorClass::Denied | ErrorClass::Unknown => Swapped::Unknown {
+                    why: text::report(&error),
+                    denied: error.class() == ErrorClass::Denied,
+                },
             },
         }
     }
@@ -393,19 +394,6 @@ fn parse_lease(lease: Lease) -> Result<RecordSnapshot, Tampering> {
         lease_uid,
         lease: Arc::new(lease),
     })
-}
-
-fn error_chain(error: &dyn Error) -> String {
-    let mut line = error.to_string();
-    let mut next = error.source();
-    while let Some(source) = next {
-        let text = source.to_string();
-        if !line.contains(&text) {
-            line = format!("{line}: {text}");
-        }
-        next = source.source();
-    }
-    line
 }
 
 #[cfg(test)]

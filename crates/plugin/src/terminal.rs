@@ -38,7 +38,7 @@ pub(crate) fn warn(text: &str) {
 
 /// Escapes control characters, so that a statement or a message cannot forge a line or steer the terminal.
 pub(crate) fn plain(text: &str) -> String {
-    api::text::escape_controls(text)
+    text::printable(text)
 }
 
 /// Aligns the cells in columns, as kubectl does.

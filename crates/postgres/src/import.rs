@@ -119,16 +119,3 @@ impl ImportPlan {
 async fn remove_work_files(layout: &Layout) -> Result<(), DurableError> {
     crate::files::off_thread::remove_tree(layout.import_work()).await.map(drop)
 }
-
-/// Escapes control characters, so that a text from the source cannot forge a line or steer a terminal.
-pub fn printable(text: &str) -> String {
-    let mut shown = String::with_capacity(text.len());
-    for character in text.chars() {
-        if character.is_control() {
-            shown.extend(character.escape_default());
-        } else {
-            shown.push(character);
-        }
-    }
-    shown
-}

@@ -5,7 +5,6 @@
 
 mod log;
 pub mod metrics;
-mod report;
 
 pub use log::init;
-pub use report::report;
+pub use text::report;

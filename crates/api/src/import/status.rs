@@ -105,9 +105,7 @@ impl ImportStatus {
 
     /// The obstacles as one text, which leaves room for more in the 32 KiB of a condition's message.
     pub fn join_obstacles(&self) -> String {
-        let mut text = self.obstacles.join("; ");
-        crate::text::shorten(&mut text, 24_000);
-        text
+        text::shorten(&self.obstacles.join("; "), 24_000)
     }
 }
 
@@ -230,21 +228,13 @@ impl<const BYTES: usize> ShortList<BYTES> {
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
-
-    fn fit(text: &str) -> String {
-        let mut text = crate::text::escape_controls(text);
-        crate::text::shorten(&mut text, BYTES);
-        text
-    }
 }
 
 impl<const BYTES: usize, T: AsRef<str>> FromIterator<T> for ShortList<BYTES> {
     fn from_iter<I: IntoIterator<Item = T>>(texts: I) -> Self {
-        let mut texts = texts.into_iter().fuse();
-        let mut kept: Vec<_> = texts.by_ref().take(MAX_ENTRIES).map(|it| Self::fit(it.as_ref())).collect();
-        if let (more @ 1.., Some(last)) = (texts.count(), kept.last_mut()) {
-            *last = format!("and {} more", more + 1);
-        }
+        let fit = |entry: T| text::shorten(&text::printable(entry.as_ref()), BYTES);
+        let mut kept: Vec<String> = texts.into_iter().map(fit).collect();
+        text::shorten_list(&mut kept, MAX_ENTRIES);
         Self(kept)
     }
 }

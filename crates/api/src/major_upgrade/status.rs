@@ -127,12 +127,8 @@ impl UpgradeReport {
     #[must_use]
     pub fn within_limits(mut self) -> Self {
         self.obstacles.truncate(Self::MOST_OBSTACLES);
-        for names in [&mut self.outdated_extensions, &mut self.indexes_to_rebuild] {
-            if names.len() > Self::MOST_NAMES {
-                let omitted = names.split_off(Self::MOST_NAMES - 1).len();
-                names.push(format!("and {omitted} more"));
-            }
-        }
+        text::shorten_list(&mut self.outdated_extensions, Self::MOST_NAMES);
+        text::shorten_list(&mut self.indexes_to_rebuild, Self::MOST_NAMES);
         for text in self.obstacles.iter_mut().map(|it| &mut it.message).chain(&mut self.failure) {
             *text = text.chars().take(Self::MOST_CHARS).collect();
         }

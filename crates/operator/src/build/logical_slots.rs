@@ -19,16 +19,9 @@ pub(crate) fn of_current_leader(observed: &ObservedCluster) -> Option<&[LogicalS
 
 /// For example "the logical slots a, b". `None` if there are none.
 pub(crate) fn name_slots<'a>(slots: impl Iterator<Item = &'a LogicalSlotStatus>) -> Option<String> {
-    let mut names: Vec<&str> = slots.map(|slot| slot.name.as_str()).collect();
-    let count = names.len();
-    names.truncate(MOST_NAMED);
-    let names = names.join(", ");
-    match count {
-        0 => None,
-        1 => Some(format!("the logical slot {names}")),
-        2..=MOST_NAMED => Some(format!("the logical slots {names}")),
-        _ => Some(format!("the logical slots {names} and {} more", count - MOST_NAMED)),
-    }
+    let names: Vec<&str> = slots.map(|slot| slot.name.as_str()).collect();
+    let noun = if names.len() == 1 { "slot" } else { "slots" };
+    (!names.is_empty()).then(|| format!("the logical {noun} {}", text::name_some(&names, MOST_NAMED)))
 }
 
 pub(crate) fn describe_lack(slots: &[LogicalSlotStatus], pod: &str) -> Option<String> {

@@ -298,11 +298,9 @@ fn shorten(names: &BTreeSet<String>, place_of_rest: &str) -> String {
         length += name.chars().count() + ", ".len();
         length <= MAX_LIST_CHARS
     };
-    let shown: Vec<&str> = names.iter().map(String::as_str).take_while(fits).collect();
-    match names.len() - shown.len() {
-        0 => shown.join(", "),
-        more => format!("{} and {more} more{place_of_rest}", shown.join(", ")),
-    }
+    let names: Vec<&str> = names.iter().map(String::as_str).collect();
+    let shown = names.iter().copied().take_while(fits).count();
+    text::name_some(&names, shown) + if shown < names.len() { place_of_rest } else { "" }
 }
 
 #[cfg(test)]

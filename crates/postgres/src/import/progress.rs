@@ -4,7 +4,7 @@ use std::iter::Sum;
 
 use parking_lot::Mutex;
 
-use super::{ImportError, ImportFailure, printable};
+use super::{ImportError, ImportFailure};
 
 /// `Check` returns after `Roles`, because the trial of a schema needs its owners. `Schema` to `Analysis` repeat
 /// for each database.
@@ -62,7 +62,7 @@ impl<'a> ProgressReporter<'a> {
     }
 
     pub(super) fn begin(&self, step: ImportStep, database: Option<&str>) {
-        self.update(|progress| (progress.step, progress.database) = (step, database.map(printable)));
+        self.update(|progress| (progress.step, progress.database) = (step, database.map(text::printable)));
     }
 
     pub(super) fn set_total(&self, total: DataSize) {

@@ -134,7 +134,7 @@ impl Prober {
             match error {
                 ObserveError::Connect(ConnectError::Refused(_)) => Observation::NotListening,
                 ObserveError::Connect(ConnectError::Starting(why)) => Observation::Starting { why },
-                other => Observation::Unknown { why: error_chain(&other) },
+                other => Observation::Unknown { why: text::report(&other) },
             }
         })
     }
@@ -220,9 +220,4 @@ async fn has_successor(session: &Session, timeline: Timeline) -> Result<bool, Sq
 
 fn timeline(value: i64) -> Result<Timeline, SqlError> {
     u32::try_from(value).map(Timeline).map_err(|_| SqlError::Answer { what: WHAT, value: value.to_string() })
-}
-
-fn error_chain(error: &dyn std::error::Error) -> String {
-    let chain = std::iter::successors(Some(error), |error| error.source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

@@ -171,7 +171,8 @@ impl Protocol {
             TimeoutsFor::ConsumersAndSubscriptions => ("60s", "60s", "1s"),
         };
         let mut lines = vec![
-            ("cluster_name", fixed(truncate_name(&self.cluster_name))),
+            // PostgreSQL cuts the name like this, and `SHOW` must match the rendered value.
+            ("cluster_name", fixed(text::first_bytes(&self.cluster_name, 63))),
             ("listen_addresses", self.listen_addresses.clone()),
             ("port", self.layout.port().to_string()),
             ("unix_socket_directories", self.layout.socket_directory().to_string_lossy().into_owned()),
@@ -279,15 +280,6 @@ impl Protocol {
     pub fn sealed(&self) -> Self {
         Self { upstream: None, ..self.clone() }
     }
-}
-
-/// Truncates `cluster_name` to 63 bytes, as PostgreSQL does, so that `SHOW` matches the rendered value.
-fn truncate_name(name: &str) -> &str {
-    let mut end = name.len().min(63);
-    while !name.is_char_boundary(end) {
-        end -= 1;
-    }
-    name.get(..end).unwrap_or_default()
 }
 
 /// Returns the parameters that are lower on this standby than on its last primary, with the primary's values.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::files::durable::list_entries;
 use crate::server::log_line::without_prefix;
 
-const MAX_CHARS: usize = 350;
+const MAX_BYTES: usize = 350;
 
 pub(super) fn of_tool(output: &Path) -> String {
     let text = read(output);
@@ -59,11 +59,7 @@ fn read(path: &Path) -> String {
 }
 
 fn shorten(text: &str) -> String {
-    let mut line = text.split_whitespace().take(MAX_CHARS).collect::<Vec<_>>().join(" ");
-    if let Some((end, _)) = line.char_indices().nth(MAX_CHARS) {
-        line.replace_range(end.., "…");
-    }
-    line
+    text::shorten(&text.split_whitespace().take(MAX_BYTES).collect::<Vec<_>>().join(" "), MAX_BYTES)
 }
 
 #[cfg(test)]

@@ -80,11 +80,7 @@ pub enum DataObstacle {
 
 /// Joins as many names as fit into a message.
 pub(super) fn name_some(names: &[String]) -> String {
-    const MOST: usize = 8;
-    match names.split_at_checked(MOST) {
-        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
-        _ => names.join(", "),
-    }
+    text::name_some(names, 8)
 }
 
 /// `pg_dump` reports a lock only as a timeout. A lock that is merely requested holds it up too.

@@ -144,7 +144,7 @@ impl Identifier {
         if length < name.len()
             && let Ok(text) = std::str::from_utf8(name)
         {
-            length = (0..=length).rfind(|place| text.is_char_boundary(*place)).unwrap_or(0);
+            length = text.floor_char_boundary(length);
         }
         let mut bytes = [0; MAX_NAME];
         bytes[..length].copy_from_slice(&name[..length]);

@@ -14,8 +14,8 @@ use tokio::time::Instant;
 
 use super::tables;
 use crate::Major;
+use crate::import::ImportPlan;
 use crate::import::foreign::{ForeignDatabase, ForeignError, ForeignSession, LOCK_PATIENCE};
-use crate::import::{ImportPlan, printable};
 
 /// An idle session publishes its counts after at most 10 s.
 const PUBLISHING_DELAY: Duration = Duration::from_secs(11);
@@ -110,7 +110,7 @@ impl ChangeBaseline {
         let changed = changed_tables(&self.counters, &counters);
         let has_fallen = |old: &TableCounter| counters.get(&old.oid).is_some_and(|new| new.rows < old.rows);
         if !changed.is_empty() {
-            let names = changed.iter().map(|table| printable(&format!("{}.{table}", self.name)));
+            let names = changed.iter().map(|table| text::printable(&format!("{}.{table}", self.name)));
             Ok(SourceChanges::Changed(names.collect()))
         } else if !(self.state.is_counting && state.is_counting) {
             unknown("track_counts is off on the source, so it does not count changed rows")

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::inventory::Inventory;
+use crate::import::ImportFailure;
 use crate::import::globals::Changes;
 use crate::import::survey::{Obstacle, Obstacles};
-use crate::import::{ImportFailure, printable};
 
 /// A dump leaves an extension's tables to `CREATE EXTENSION`, also those that were added to it later.
 pub(super) fn check_extension_tables(
@@ -51,7 +51,7 @@ pub(super) fn compare(
         }
         match (wanted.get(label), found.get(label).copied().flatten().unwrap_or_default()) {
             (Some(&Some(wanted)), found) if found < wanted && object.extension.is_none() => {
-                return Err(ImportFailure::MissingRows { table: printable(&name), found, wanted });
+                return Err(ImportFailure::MissingRows { table: text::printable(&name), found, wanted });
             }
             (Some(&Some(wanted)), found) if found != wanted => {
                 other.push(format!("{name}: {wanted} rows became {found}"));

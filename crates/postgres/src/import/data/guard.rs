@@ -10,8 +10,8 @@ use serde::de::IgnoredAny;
 use serde_json::json;
 use tokio::time::Instant;
 
+use crate::import::ImportFailure;
 use crate::import::foreign::{ForeignDatabase, ForeignError, ForeignSession};
-use crate::import::{ImportFailure, printable};
 
 const BLOCKING_LIMIT: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_millis(500);
@@ -58,7 +58,7 @@ pub(super) async fn unless_blocking<T>(
             let _ =
                 session.rows::<IgnoredAny>("end the import's sessions", END_OWN_SESSIONS, &blockers).await;
             let cause =
-                table.map_or_else(|| "snapshot".to_owned(), |it| format!("lock on {}", printable(&it)));
+                table.map_or_else(|| "snapshot".to_owned(), |it| format!("lock on {}", text::printable(&it)));
             Err(ImportFailure::Blocking { pid, cause, waited: BLOCKING_LIMIT })
         }
     };

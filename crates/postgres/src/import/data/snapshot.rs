@@ -14,7 +14,7 @@ use tokio_postgres::error::SqlState;
 use super::inventory::Inventory;
 use super::tables::{self, SourceTable, TableOid};
 use crate::import::foreign::{ForeignDatabase, ForeignError, ForeignSession, LOCK_PATIENCE};
-use crate::import::{ImportFailure, ImportPlan, printable, survey};
+use crate::import::{ImportFailure, ImportPlan, survey};
 
 /// A session that waited for one table while it held others could make a client the victim of a deadlock.
 const LOCK: &str = "
@@ -88,7 +88,7 @@ impl LockedSnapshot {
             exporter.row("export a snapshot", "SELECT pg_export_snapshot() AS id", &[]).await?;
         let tables = tables::list(&mut exporter, plan).await?;
         if let Some(table) = tables.iter().find(|table| !held.contains(&table.oid)) {
-            return Err(ImportFailure::TableNotLocked(printable(&table.label)));
+            return Err(ImportFailure::TableNotLocked(text::printable(&table.label)));
         }
         survey::ensure_trusted(&mut exporter, plan).await?;
         Ok(Self { locker, exporter, id, tables })
@@ -130,7 +130,7 @@ impl LockedSnapshot {
         // `pg_dump` reads tables by name, and no lock on a table keeps its schema from being renamed.
         let now = tables::list(&mut self.locker, plan).await?;
         if let Some(table) = self.tables.iter().find(|table| tables::find(&now, table.oid) != Some(table)) {
-            return Err(ImportFailure::TableNotLocked(printable(&table.label)));
+            return Err(ImportFailure::TableNotLocked(text::printable(&table.label)));
         }
         self.locker.execute("release the locks", "COMMIT").await?;
         self.locker.close().await;

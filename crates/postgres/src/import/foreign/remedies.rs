@@ -3,8 +3,6 @@
 //! The programs give no code for a refused connection or a failed dump, so the advice is chosen by words. Nothing
 //! else depends on them: an unknown or translated message is shown without advice.
 
-use crate::import::printable;
-
 /// The first entry that has one of its phrases in the message applies.
 const REMEDIES: &[(&[&str], &str)] = &[
     (&["password authentication failed", "no password supplied"], "Check user and passwordSecret"),
@@ -90,7 +88,7 @@ const REMEDIES: &[(&[&str], &str)] = &[
 pub(crate) fn with_remedy(message: &str) -> String {
     let found = REMEDIES.iter().find(|(phrases, _)| phrases.iter().any(|phrase| message.contains(phrase)));
     let found = found.map(|(_, remedy)| *remedy).or_else(|| remedy_for_unknown_name(message));
-    let message = printable(&message.replace('\t', ""));
+    let message = text::printable(&message.replace('\t', ""));
     match found {
         Some(remedy) if message.ends_with(['.', '?']) => format!("{message} {remedy}"),
         Some(remedy) => format!("{message}. {remedy}"),

@@ -4,8 +4,8 @@ use super::Changes;
 use super::superuser::Renaming;
 use crate::Session;
 use crate::catalog::databases::EXTENSIONS;
+use crate::import::ImportFailure;
 use crate::import::survey::{Survey, SurveyedDatabase};
-use crate::import::{ImportFailure, printable};
 use crate::server::quoting::quote_identifier;
 use crate::server::session::{SqlError, column};
 
@@ -80,7 +80,7 @@ pub(super) async fn empty_placeholders(
            AND refobjid = (SELECT oid FROM pg_roles WHERE rolname = $1::text::name) ORDER BY 1)";
     for role in placeholders {
         let grants: Vec<String> = session.value(WHAT, GRANTS, &[role]).await?;
-        changes.dropped_grants.extend(grants.iter().map(|grant| printable(grant)));
+        changes.dropped_grants.extend(grants.iter().map(|grant| text::printable(grant)));
         let (role, heir) = (quote_identifier(role)?, quote_identifier(heir)?);
         session.batch(WHAT, &format!("REASSIGN OWNED BY {role} TO {heir}; DROP OWNED BY {role}")).await?;
     }

@@ -130,7 +130,7 @@ pub(super) async fn demote(
     for Membership { role, member, .. } in &survey.roles.memberships {
         if is_skipped_role(member) {
             if !is_skipped_role(role) {
-                changes.dropped_grants.push(crate::import::printable(&format!("role {role} to {member}")));
+                changes.dropped_grants.push(text::printable(&format!("role {role} to {member}")));
             }
         } else if !can_be_granted(session, role).await? {
             changes.record_loss(renaming.final_name(member), role);

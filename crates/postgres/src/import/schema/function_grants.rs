@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::import::foreign::{ForeignError, ForeignSession};
 use crate::import::target::TargetDatabase;
-use crate::import::{ImportFailure, ImportPlan, printable};
+use crate::import::{ImportFailure, ImportPlan};
 
 /// `pg_dump` names an aggregate without the names of its arguments.
 const WITH_GRANTS: &str = "
@@ -59,6 +59,6 @@ pub(super) async fn split_by_presence(
     let present = functions.iter().filter(|function| !missing.contains(&function.signature));
     Ok((
         present.map(|function| function.entry.clone()).collect(),
-        missing.iter().map(|signature| printable(&format!("{}.{signature}", target.name))).collect(),
+        missing.iter().map(|signature| text::printable(&format!("{}.{signature}", target.name))).collect(),
     ))
 }

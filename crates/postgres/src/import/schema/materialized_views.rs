@@ -2,9 +2,9 @@
 
 use serde::Deserialize;
 
+use crate::import::ImportFailure;
 use crate::import::foreign::{ForeignError, ForeignSession};
 use crate::import::target::TargetDatabase;
-use crate::import::{ImportFailure, printable};
 use crate::server::quoting::{quote_identifier, quote_literal};
 use crate::server::session::{SqlError, column};
 
@@ -82,7 +82,7 @@ impl MaterializedViews {
                 && let Some(error) = source.as_db_error()
             {
                 if LASTING_ERRORS.iter().any(|class| error.code().code().starts_with(class)) {
-                    let (view, message) = (printable(&view), printable(error.message()));
+                    let (view, message) = (text::printable(&view), text::printable(error.message()));
                     return Err(ImportFailure::MaterializedView { view, message });
                 }
             } else {

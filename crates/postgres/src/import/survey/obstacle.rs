@@ -4,7 +4,6 @@ use std::fmt;
 
 use super::{OLDEST_SOURCE, Unreadable};
 use crate::Major;
-use crate::import::printable;
 
 /// How many names a list shows.
 pub(super) const MAX_NAMES: usize = 10;
@@ -174,10 +173,7 @@ pub(super) fn sql_names(names: &[String]) -> String {
 
 /// The first names, and how many follow.
 pub(crate) fn listed(names: &[String]) -> String {
-    match names.split_at_checked(MAX_NAMES) {
-        Some((first, rest)) if !rest.is_empty() => format!("{} and {} more", sql_names(first), rest.len()),
-        _ => sql_names(names),
-    }
+    text::name_some(&names.iter().map(|name| sql_name(name)).collect::<Vec<_>>(), MAX_NAMES)
 }
 
 fn yaml_name(name: &str) -> String {
@@ -185,7 +181,7 @@ fn yaml_name(name: &str) -> String {
         && name.chars().all(|it| it.is_ascii_alphanumeric() || "_-".contains(it))
         && !["y", "n", "yes", "no", "on", "off", "true", "false", "null"]
             .contains(&name.to_lowercase().as_str());
-    if is_word { name.to_owned() } else { printable(&serde_json::Value::from(name).to_string()) }
+    if is_word { name.to_owned() } else { text::printable(&serde_json::Value::from(name).to_string()) }
 }
 
 pub(super) fn yaml_list(names: &[String]) -> String {

@@ -33,7 +33,7 @@ pub(super) fn note_progress(context: &Context, progress: ImportProgress) {
     };
     let rows = amounts.filter(|_| step == ImportStep::Rows);
     context.act_progress.note(what, rows.map_or(0, |it| it.bytes), rows.map(|it| it.total_bytes));
-    let database = database.map(|name| api::text::escape_controls(&name));
+    let database = database.map(|name| text::printable(&name));
     context.memory.import.send_modify(|status| {
         if status.phase != phase {
             tracing::info!(?phase, database, "the import has reached a phase");

@@ -127,11 +127,7 @@ fn name_roles(
     let affected =
         coming.iter().filter(|it| present.get(&it.role).is_some_and(|now| foresee(it, now) == outcome));
     let names: Vec<&str> = affected.map(|it| it.resource.as_str()).collect();
-    match names.split_at(names.len().min(MAX_NAMED_ROLES)) {
-        ([], _) => None,
-        (shown, []) => Some(shown.join(", ")),
-        (shown, others) => Some(format!("{} and {} more", shown.join(", "), others.len())),
-    }
+    (!names.is_empty()).then(|| text::name_some(&names, MAX_NAMED_ROLES))
 }
 
 #[cfg(test)]
