@@ -26,6 +26,8 @@ pub mod nodes;
 pub mod pods;
 pub mod record;
 pub mod rollback;
+#[cfg(target_os = "linux")]
+pub mod signals;
 pub mod stall;
 pub mod status;
 pub mod warnings;

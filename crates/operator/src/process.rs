@@ -105,7 +105,7 @@ pub async fn run_operator(args: RunArgs) -> anyhow::Result<()> {
     // Let the reconciliations end before releasing the leadership. Two leading operators
     // would do no harm, but they would repeat each other's writes.
     let shutdown = async {
-        let signal = stop_signal().await;
+        let signal = kubernetes::signals::wait_for_stop().await;
         tracing::info!(signal, "stopping");
         stop.cancel();
         tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
@@ -181,17 +181,4 @@ fn read_defaults(args: &RunArgs) -> anyhow::Result<Defaults> {
 /// Returns the scope of each controller: one namespace, or `None` for all namespaces.
 fn watched_scopes(namespaces: Vec<String>) -> Vec<Option<String>> {
     if namespaces.is_empty() { vec![None] } else { namespaces.into_iter().map(Some).collect() }
-}
-
-async fn stop_signal() -> &'static str {
-    use tokio::signal::unix::{SignalKind, signal};
-    let (Ok(mut terminate), Ok(mut interrupt)) =
-        (signal(SignalKind::terminate()), signal(SignalKind::interrupt()))
-    else {
-        return std::future::pending().await;
-    };
-    tokio::select! {
-        _ = terminate.recv() => "SIGTERM",
-        _ = interrupt.recv() => "SIGINT",
-    }
 }

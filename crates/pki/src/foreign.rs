@@ -139,7 +139,8 @@ fn can_serve(leaf: &X509Certificate<'_>) -> bool {
     usage.is_none_or(|usage| usage.digital_signature() || usage.key_encipherment() || usage.key_agreement())
 }
 
-fn first_host(certificate: &CertificateDer<'_>) -> Option<ServerName<'static>> {
+/// A host for which the certificate is valid, made from its first DNS name.
+pub fn first_host(certificate: &CertificateDer<'_>) -> Option<ServerName<'static>> {
     let (_, parsed) = parse_x509_certificate(certificate).ok()?;
     parsed.subject_alternative_name().ok()??.value.general_names.iter().find_map(|name| match name {
         GeneralName::DNSName(name) => name.replacen('*', "member", 1).try_into().ok(),

@@ -21,7 +21,8 @@ pub use acknowledgement::acknowledgement_digest;
 pub use authority::{AUTHORITY_LIFETIME, Authority, AuthorityError};
 pub use bundle::{Bundle, BundleError, Fingerprint};
 pub use foreign::{
-    ForeignCertificateError, LibpqFault, covers_host, find_libpq_fault, verify_foreign_certificate,
+    ForeignCertificateError, LibpqFault, covers_host, find_libpq_fault, first_host,
+    verify_foreign_certificate,
 };
 pub use leaf::{
     IssuedCertificate, LEAF_LIFETIME, Leaf, PEER_USAGE, PROXY_USAGE, SIDECAR_USAGE, shorten_common_name,

@@ -15,7 +15,6 @@ use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedProtocolVersion};
 use rustls_pki_types::{CertificateDer, ServerName};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
-use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 use x509_parser::signature_algorithm::SignatureAlgorithm;
 use zeroize::Zeroizing;
@@ -157,7 +156,7 @@ impl ClientTls {
     ) -> anyhow::Result<Self> {
         let (chain, key) = pki::identity(certificate, key).context("use --server-tls")?;
         let shown = chain.first().context("tls.crt of --server-tls has no certificate")?;
-        let (end_point, own_name) = (end_point(shown), first_name(shown));
+        let (end_point, own_name) = (end_point(shown), pki::first_host(shown));
         let mut config = ServerConfig::builder_with_provider(pki::provider())
             .with_protocol_versions(versions)?
             .with_no_client_auth()
@@ -187,12 +186,4 @@ pub(crate) fn end_point(certificate: &CertificateDer<'_>) -> Option<digest::Dige
         _ => return None,
     };
     Some(digest::digest(algorithm, certificate))
-}
-
-fn first_name(certificate: &CertificateDer<'_>) -> Option<ServerName<'static>> {
-    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-    parsed.subject_alternative_name().ok()??.value.general_names.iter().find_map(|name| match name {
-        GeneralName::DNSName(name) => name.replacen('*', "proxy", 1).try_into().ok(),
-        _ => None,
-    })
 }

@@ -85,7 +85,7 @@ pub async fn run_sidecar(options: Options) -> anyhow::Result<ExitCode> {
 
     let mut command = tokio::spawn(run_command(options.run, handle, context, command_times));
     let ended = tokio::select! {
-        signal = wait_for_signal() => {
+        signal = kubernetes::signals::wait_for_stop() => {
             tracing::info!(signal, "stopping");
             Ok(ExitCode::SUCCESS)
         }
@@ -160,18 +160,5 @@ async fn print_leaders(reporter: StatusReporter, metrics: ElectorMetrics) {
             printed.clone_from(&status.name);
         }
         status = reporter.wait_for_change(&status).await;
-    }
-}
-
-fn wait_for_signal() -> impl Future<Output = &'static str> {
-    use tokio::signal::unix::{SignalKind, signal};
-    // Register the handlers now, not when the future is first polled, so that an early signal is not lost.
-    let signals = (signal(SignalKind::terminate()), signal(SignalKind::interrupt()));
-    async {
-        let (Ok(mut terminate), Ok(mut interrupt)) = signals else { return std::future::pending().await };
-        tokio::select! {
-            _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
-        }
     }
 }
