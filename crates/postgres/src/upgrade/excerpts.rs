@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::files::durable::list_entries;
 use crate::server::log_line::without_prefix;
 
-const MAX_BYTES: usize = 350;
+const MAX_BYTES: usize = 350 + '…'.len_utf8();
 
 pub(super) fn of_tool(output: &Path) -> String {
     let text = read(output);
