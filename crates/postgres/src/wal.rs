@@ -47,6 +47,11 @@ impl SegmentSize {
         Lsn(lsn.0 - lsn.0 % self.0)
     }
 
+    /// The first position of the segment with this number.
+    pub fn start_of(self, number: u64) -> Lsn {
+        Lsn(number * self.0)
+    }
+
     pub fn file_name(self, timeline: Timeline, lsn: Lsn) -> String {
         let segment = self.segment(lsn);
         let per_id = (1 << 32) / self.0;
@@ -121,6 +126,7 @@ mod tests {
         let name = size().file_name(Timeline(10), lsn);
         assert_eq!(name, "0000000A00000016000000B3");
         assert_eq!(size().parse_file_name(&name), Some((Timeline(10), size().segment(lsn))));
+        assert_eq!(size().start_of(size().segment(lsn)), size().start(lsn));
         assert_eq!(size().parse_file_name("0000000A.history"), None);
         assert_eq!(size().parse_file_name("0000000A00000016000000B3.partial"), None);
         assert_eq!(SegmentSize::new(3 << 20), None);

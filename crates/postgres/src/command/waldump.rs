@@ -255,7 +255,7 @@ impl WalReader {
         let segments = self.list_segments().await?;
         let (timeline, last) = (position.timeline, self.segment.segment(position.lsn));
         for (_, number) in segments.range((timeline, 0)..=(timeline, last)).rev() {
-            if let Some((_, end)) = self.range(timeline, Lsn(number * self.segment.bytes()), timeout).await? {
+            if let Some((_, end)) = self.range(timeline, self.segment.start_of(number), timeout).await? {
                 return Ok(Some(end));
             }
         }
@@ -394,7 +394,7 @@ impl WalReader {
     ) -> Result<Option<Position>, WalReadError> {
         let starts = self.list_segments().await?.into_iter();
         let mut starts =
-            starts.map(|(timeline, number)| Position { timeline, lsn: Lsn(number * self.segment.bytes()) });
+            starts.map(|(timeline, number)| Position { timeline, lsn: self.segment.start_of(number) });
         Ok(starts.find(|start| start.timeline > position.timeline && start.lsn > position.lsn))
     }
 

@@ -164,7 +164,7 @@ impl Spool {
 
     /// The start of the open segment, which `pg_receivewal` asks for when it starts.
     pub fn resumes_at(&self) -> Lsn {
-        Lsn(self.open * self.segment.bytes())
+        self.segment.start_of(self.open)
     }
 
     /// An upper bound for the end of the WAL. The exact end could only be found by reading the open segment.

@@ -158,7 +158,7 @@ impl History {
     /// belongs to the newer timeline, whose file also holds the WAL before the fork.
     pub fn segment_name(&self, number: u64, size: SegmentSize) -> String {
         let ancestor = self.ancestors.iter().find(|fork| number < size.segment(fork.at));
-        size.file_name(ancestor.map_or(self.timeline, |fork| fork.timeline), Lsn(number * size.bytes()))
+        size.file_name(ancestor.map_or(self.timeline, |fork| fork.timeline), size.start_of(number))
     }
 }
 

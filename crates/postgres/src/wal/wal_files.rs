@@ -38,7 +38,7 @@ pub async fn find_first_position(
         while first > 0 && present.contains(&(first - 1)) {
             first -= 1;
         }
-        Ok(Some(Lsn(first * segment.bytes())))
+        Ok(Some(segment.start_of(first)))
     })
     .await
 }

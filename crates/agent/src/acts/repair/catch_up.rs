@@ -179,7 +179,7 @@ impl Feed<'_> {
             fed_files::install_segment(&wal, &file, &name, &history).map(|()| lock)
         };
         let _lock = run_in_order(placing).await??;
-        self.end = Position { timeline, lsn: Lsn((number + 1) * self.size.bytes()) };
+        self.end = Position { timeline, lsn: self.size.start_of(number + 1) };
         self.fed_at = clock::now();
         Ok(())
     }

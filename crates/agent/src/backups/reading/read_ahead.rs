@@ -4,7 +4,6 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use backup::PgBackRest;
-use ha::Lsn;
 use postgres::wal::SegmentSize;
 use tokio::task::spawn_blocking;
 
@@ -91,7 +90,7 @@ impl ReadAhead {
         let Some((timeline, mut number)) = self.size.parse_file_name(last) else { return };
         while self.fetches.has_room() {
             number += 1;
-            self.start(self.size.file_name(timeline, Lsn(number * self.size.bytes())));
+            self.start(self.size.file_name(timeline, self.size.start_of(number)));
         }
     }
 
@@ -153,6 +152,7 @@ mod tests {
     use std::time::Duration;
 
     use backup::{Installation, RepositoryConfig, S3, S3Login, Secret, Server, Store};
+    use ha::Lsn;
 
     use super::*;
 

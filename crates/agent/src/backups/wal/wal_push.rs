@@ -187,7 +187,7 @@ impl<'a> Pusher<'a> {
                 continue;
             }
             if let Some(number) = wal.number(&file) {
-                self.await_standbys(&file, Lsn((number + 1) * wal.size.bytes())).await?;
+                self.await_standbys(&file, wal.size.start_of(number + 1)).await?;
                 self.start_unmarked(repository, wal, number).await?;
             }
             self.start(repository, wal, file).await?;
@@ -412,7 +412,7 @@ impl<'a> Pusher<'a> {
     /// members then push the same content, which the archive accepts any number of times.
     #[allow(clippy::disallowed_methods, reason = "on another thread")]
     async fn copy_with_zero_padding(&self, wal: &OwnWal, number: u64) -> anyhow::Result<Option<PathBuf>> {
-        let (path, start) = (self.path_of(&wal.name(number)), Lsn(number * wal.size.bytes()));
+        let (path, start) = (self.path_of(&wal.name(number)), wal.size.start_of(number));
         let directory = self.directory_of_copies();
         let copy = directory.join(wal.name(number));
         let copied = tokio::task::spawn_blocking(move || {

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use ha::{Lsn, Position};
+use ha::Position;
 use jiff::Timestamp;
 
 use super::last_byte;
@@ -38,7 +38,7 @@ pub(super) async fn last_commit(
             newest = newest.max(commit_time(&record));
             ControlFlow::Continue(())
         };
-        let from = Lsn(number * size.bytes());
+        let from = size.start_of(number);
         reader.each_record(end.timeline, from, Some("--rmgr=Transaction"), READ_TIMEOUT, visit).await?;
         if newest.is_some() {
             break;

@@ -191,7 +191,7 @@ fn last_arrived(
         if time > before {
             break;
         }
-        last = Some((Lsn((number + 1) * spool.segment.bytes()), time));
+        last = Some((spool.segment.start_of(number + 1), time));
     }
     Ok(last)
 }
@@ -213,7 +213,7 @@ impl<'a> Window<'a> {
             crate::files::durable::remove_tree(&links)?;
             private_directory(&links)?;
             for number in own.segment.segment(from)..=own.segment.segment(last_byte(until)) {
-                let start = Lsn(number * own.segment.bytes());
+                let start = own.segment.start_of(number);
                 let link = links.join(own.segment.file_name(own.history.timeline, start));
                 let name = own.history.segment_name(number, own.segment);
                 // `pg_receivewal` first fills a new file with zeros.

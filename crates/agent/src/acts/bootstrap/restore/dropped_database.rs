@@ -73,7 +73,7 @@ async fn search_backwards(
     let earliest = earliest.max(Lsn(end.lsn.0.saturating_sub(MAX_SEARCHED_BYTES)));
     let path = |lsn| search.directory.join(size.file_name(search.timeline, lsn));
     for number in (size.segment(earliest)..=size.segment(Lsn(end.lsn.0 - 1))).rev() {
-        let start = Lsn(number * size.bytes());
+        let start = size.start_of(number);
         let file = end.history.segment_name(number, size);
         ensure!(source.fetch(&file, &path(start)).await?, "the archive no longer has {file}");
         // Read on into the next segment, because a record may end there.

@@ -69,7 +69,7 @@ impl RestorePlan {
     /// If the recovery must wait until the original has archived `file`, returns where that segment begins.
     pub(super) fn awaits(&self, file: &str, original: &OriginalPosition, size: SegmentSize) -> Option<Lsn> {
         let (timeline, number) = size.parse_file_name(file)?;
-        let start = Lsn(number * size.bytes());
+        let start = size.start_of(number);
         let is_expected = timeline.0 == self.timeline
             && self.is_at_the_end(number, size)
             && file <= original.segment.as_str();

@@ -142,7 +142,7 @@ async fn has_commit_after(
     tokio::fs::create_dir_all(&search.directory).await?;
     for number in size.segment(fork)..to.0.div_ceil(size.bytes()) {
         let file = end.history.segment_name(number, size);
-        let path = search.directory.join(size.file_name(search.timeline, Lsn(number * size.bytes())));
+        let path = search.directory.join(size.file_name(search.timeline, size.start_of(number)));
         ensure!(source.fetch(&file, &path).await?, "the archive no longer has {file}");
     }
     Ok(search.has_commit(fork, to).await?)

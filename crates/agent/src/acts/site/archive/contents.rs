@@ -21,7 +21,7 @@ impl LastSegment {
     /// How far the feed could get with it. An ancestor counts only below the segment of its fork.
     pub(crate) fn end(&self, size: SegmentSize) -> Option<Position> {
         let (timeline, number) = size.parse_file_name(&self.name)?;
-        let end = Lsn((number + 1) * size.bytes());
+        let end = size.start_of(number + 1);
         Some(Position { timeline, lsn: self.fork.map_or(end, |fork| end.min(size.start(fork.lsn))) })
     }
 }

@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use backup::{ArchivedSegment, Info, PgBackRest};
+use ha::Position;
 use ha::site::{StartNotice, Tenure};
-use ha::{Lsn, Position};
 use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::History;
 
@@ -38,7 +38,7 @@ impl Segment {
         };
         let name = history.segment_name(number, size);
         let (timeline, _) = size.parse_file_name(&name)?;
-        let end = Position { timeline, lsn: Lsn((number + 1) * size.bytes()) };
+        let end = Position { timeline, lsn: size.start_of(number + 1) };
         Some(Self { name, owner: owner.clone(), end })
     }
 }

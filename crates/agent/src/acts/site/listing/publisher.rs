@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ha::{Instant, Lsn};
+use ha::Instant;
 use tokio::time::sleep;
 
 use super::{HURRIED_INTERVAL, LOOK_INTERVAL, STATUS, StoreAccess, StoreLink, TICK, is_due};
@@ -59,7 +59,7 @@ fn note_gap(link: StoreLink<'_>) {
         let Some(gap) = context.backups.archiving.gaps().get(&link.spec.name).cloned() else { return };
         context.server.known_segment_size.get().and_then(|size| {
             let (_, number) = size.parse_file_name(&gap.last_segment)?;
-            Some(Lsn((number + 1) * size.bytes()))
+            Some(size.start_of(number + 1))
         })
     };
     if link.facts_show(|facts| facts.gap_end != gap_end) {
