@@ -57,7 +57,7 @@ const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 9] = [
 /// Checks the project's rules for code and dependencies.
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// Also look for dependencies with a security advisory. Needs the RustSec database on GitHub.
+    /// Also look for dependencies with a security advisory. Needs the advisory database on GitHub.
     #[arg(long)]
     advisories: bool,
 }

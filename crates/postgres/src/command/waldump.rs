@@ -255,7 +255,7 @@ impl WalReader {
         let segments = self.list_segments().await?;
         let (timeline, last) = (position.timeline, self.segment.segment(position.lsn));
         for (_, number) in segments.range((timeline, 0)..=(timeline, last)).rev() {
-            if let Some((_, end)) = self.range(timeline, self.segment.start_of(number), timeout).await? {
+            if let Some((_, end)) = self.range(timeline, self.segment.start_of(*number), timeout).await? {
                 return Ok(Some(end));
             }
         }

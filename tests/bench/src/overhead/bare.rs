@@ -8,6 +8,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
+use postgres::command::environment::server_environment;
 use postgres::server::{StartCommand, remove_stale_files};
 use postgres::{Binaries, Layout};
 
@@ -109,7 +110,7 @@ impl BareServer {
             .arg(format!("--unix_socket_directories={}", layout.socket_directory().display()))
             .arg(format!("--primary_conninfo={upstream}"))
             .env_clear()
-            .envs(command.environment())
+            .envs(server_environment(std::env::vars_os(), &command.program))
             .stdin(Stdio::null())
             .stdout(file.try_clone().context("make a log")?)
             .stderr(file)
