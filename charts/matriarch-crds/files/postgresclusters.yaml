@@ -4690,8 +4690,8 @@ spec:
                     type: string
                   reasonCode:
                     description: |-
-                      The reason, for programs: `Switchover`, `PostgresEnded`, `NotHeard`, `Forced` or `Elected`. Older
-                      agents omit it, and newer ones may add values.
+                      The reason, for programs: `Switchover`, `PostgresEnded`, `NotHeard`, `Forced` or `Elected`. Newer
+                      agents may add values.
                     maxLength: 64
                     type: string
                   to:
@@ -4746,9 +4746,7 @@ spec:
                 - podUid
                 type: object
               lastStop:
-                description: |-
-                  With backups: what was archived when the primary last stopped without a successor. Written by its agent,
-                  from revision 5 on.
+                description: 'With backups: what was archived when the primary last stopped without a successor. Written by its agent.'
                 properties:
                   epoch:
                     description: The value of `status.epoch` at the stop. If that is higher now, the cluster has run again.
@@ -4895,7 +4893,7 @@ spec:
                     parametersRefusedCode:
                       description: |-
                         What is refused, for programs: `Parameters`, `Hba`, `HbaSecret`, or `Settings` if that is not known.
-                        Older agents omit it, and newer ones may add values.
+                        Newer agents may add values.
                       maxLength: 64
                       type: string
                     passwordsDiffer:
@@ -4916,7 +4914,7 @@ spec:
                     problemCode:
                       description: |-
                         The kind of problem, for programs: `NotHeard`, `VolumeFaulty`, `ElectionWaits`, `CommitsWait`, `OperationFails`,
-                        `PostgresExits`, `NotReady`, `VolumeNearlyFull` or `CollationsDiffer`. Older agents omit it, and newer ones may add values.
+                        `PostgresExits`, `NotReady`, `VolumeNearlyFull` or `CollationsDiffer`. Newer agents may add values.
                       maxLength: 64
                       type: string
                     progress:
@@ -4970,8 +4968,8 @@ spec:
                       type: string
                     volumeFault:
                       description: |-
-                        What is wrong with the member's volume: `Stalled`, `IoError`, `WalDamaged` or `PagesDamaged`. Older
-                        agents omit it, and newer ones may add values.
+                        What is wrong with the member's volume: `Stalled`, `IoError`, `WalDamaged` or `PagesDamaged`. Newer
+                        agents may add values.
                       maxLength: 64
                       type: string
                     zone:
@@ -5043,7 +5041,7 @@ spec:
                     type: string
                 type: object
               proxies:
-                description: The revisions of the session proxies that the leader hears. Written by the leader's agent, from revision 3 on.
+                description: The revisions of the session proxies that the leader hears. Written by the leader's agent.
                 properties:
                   oldest:
                     description: The lowest revision among the proxies of the operator's Deployment. Absent if the leader hears none.
@@ -5247,7 +5245,7 @@ spec:
               rolesWithoutResource:
                 description: |-
                   Roles that can log in and whose PostgresRole is gone, because SQL has released them or only the other
-                  site has one. The first 256 by name. Written by the leader's agent, from revision 5 on.
+                  site has one. The first 256 by name. Written by the leader's agent.
                 items:
                   type: string
                 maxItems: 256
