@@ -96,7 +96,7 @@ pub enum RequestReason {
     EpochAhead,
     /// The annotation was already there when the PostgresCluster was created.
     CreatedWithCluster,
-    /// Some member's agent did not know the request. Only a status that an earlier release has stored has this.
+    /// The members' agent is too old to run the request safely.
     AgentTooOld,
     /// `spec.instances` is 0.
     Stopped,

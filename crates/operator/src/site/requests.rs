@@ -75,6 +75,16 @@ pub(crate) fn promote(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> 
             when you unset it";
         return Some(Verdict::new(Reason::Paused, message));
     }
+    let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
+    if pinned.is_some_and(|it| !it.oldest_agent.is_supported())
+        && passed_on(observed, request.order()).is_none()
+    {
+        let message = format!(
+            "the members' agent is too old, and could take over without commits that are archived; set \
+             `instances: 0`, wait for the phase Stopped, set it back, and {ASK_AGAIN}"
+        );
+        return Some(Verdict::new(Reason::AgentTooOld, message));
+    }
     let reported = cluster.site_status().and_then(|site| site.promotion_of(request.epoch));
     let message = reported.map_or_else(
         || "the members replay what the repositories have, and the best copy then takes over".to_owned(),
@@ -108,14 +118,17 @@ fn admit<R: RequestForSite>(observed: &ObservedCluster, text: &str) -> ControlFl
     let order = request.order();
     let Some(record) = observed.objects.known_record() else {
         // One failed read must not withdraw a request that the members work on, even if a flag has changed.
-        let passed_on = observed.objects.member_settings().and_then(|settings| settings.site_order);
-        let step = passed_on.filter(|earlier| outcome::is_same_request(*earlier, order));
-        return ControlFlow::Break(Verdict { step, ..Verdict::unknown_leader() });
+        return ControlFlow::Break(Verdict { step: passed_on(observed, order), ..Verdict::unknown_leader() });
     };
     if !names_site(&request, record) {
         return ControlFlow::Break(other_site());
     }
     outcome::find(record, order).map_or(ControlFlow::Continue(request), ControlFlow::Break)
+}
+
+/// What the members' settings already have of the request `order`.
+fn passed_on(observed: &ObservedCluster, order: SiteOrder) -> Option<SiteOrder> {
+    observed.objects.member_settings()?.site_order.filter(|earlier| outcome::is_same_request(*earlier, order))
 }
 
 fn names_site(request: &impl RequestForSite, record: &Record) -> bool {

@@ -31,12 +31,9 @@ pub(super) fn of_own_image(
         return Some(AgentRevision::CURRENT);
     }
     let known_old = earlier.filter(|it| it.agent_image == own && !it.agent_revision.is_supported());
-    Some(
-        known_old
-            .map(|it| it.agent_revision)
-            .or_else(|| noted_on(cluster))
-            .unwrap_or(AgentRevision::PREVIOUS),
-    )
+    let known_old = known_old.map(|it| it.agent_revision);
+    let certain = known_old.filter(|it| *it != FIRST_OR_UNKNOWN);
+    Some(certain.or_else(|| noted_on(cluster)).or(known_old).unwrap_or(AgentRevision::PREVIOUS))
 }
 
 fn noted_on(object: &impl ResourceExt) -> Option<AgentRevision> {
@@ -59,11 +56,17 @@ pub(super) fn update(choices: &mut Choices, observed: &ObservedCluster, defaults
     let (own, good) = (own_image(cluster), objects.last_good_pod());
     let in_force = objects.stateful_set.as_ref().and_then(|set| set.spec.template.spec.as_ref());
     choices.agent_revision = corrected(choices.agent_revision, in_force.or(good.as_ref()));
-    let is_guess = |former: &AgentRevision| {
-        *former == FIRST_OR_UNKNOWN && own.is_some() && choices.agent_revision.is_supported()
-    };
-    let former = choices.former_agent_revision.map(|it| corrected(it, good.as_ref().or(in_force)));
-    let former = former.filter(|it| !is_guess(it));
+    let proved = good.as_ref().and_then(agent_image_of);
+    let mut former = choices.former_agent_revision.map(|it| corrected(it, good.as_ref().or(in_force)));
+    // The stored revision says nothing about an own image that an earlier operator has rolled out.
+    let runs_other_image = proved.as_ref().is_some_and(|it| *it != choices.agent_image);
+    if former == Some(FIRST_OR_UNKNOWN)
+        && own.is_some()
+        && (runs_other_image || choices.agent_revision.is_supported())
+    {
+        former = None;
+        choices.own_agent_revision.get_or_insert(AgentRevision::PREVIOUS);
+    }
     choices.former_agent_revision = former;
     // A held cluster stores no choices, so only this note remembers an own image that was stated to be old.
     let noted = objects.stateful_set.as_ref().and_then(noted_on);
@@ -79,7 +82,7 @@ pub(super) fn update(choices: &mut Choices, observed: &ObservedCluster, defaults
         (choices.is_agent_unproved, choices.proved_image) = (false, None);
     }
 
-    let Some(proved) = good.as_ref().and_then(agent_image_of) else { return };
+    let Some(proved) = proved else { return };
     let wanted = own.unwrap_or_else(|| choices.agent_image.clone());
     // The members of other pools may be replaced much later, for example a shadow that is held.
     let mut in_pools = facts.pools.iter().flat_map(|it| objects.pods_of(&facts.cluster, &it.id));

@@ -102,6 +102,17 @@ fn an_unknown_revision_never_counts_as_an_old_one() {
     let own = ObservedObjects { settings, ..rolled_out(&own) };
     assert_eq!(oldest(OWN, &own), 5, "an image of the user");
     assert_eq!(oldest(OWN, &ObservedObjects { templates: None, ..own }), 5, "and lost choices");
+    let mut once_older = accepted(OWN);
+    let stored = &mut once_older.choices;
+    (stored.agent_revision, stored.former_agent_revision) = (AgentRevision(4), Some(AgentRevision(0)));
+    stored.own_agent_revision = None;
+    let mut once_older = rolled_out(&once_older);
+    once_older.stateful_set.as_mut().unwrap().metadata.annotations = None;
+    assert_eq!(
+        oldest(&OWN.replace("mine", "newer"), &once_older),
+        5,
+        "an image that changes with the operator"
+    );
     let mut guessed = reconcile(&with_spec(""), &running(5)).0;
     guessed.choices.agent_revision = AgentRevision(0);
     assert_eq!(oldest("", &rolling(&guessed, &running(5))), 5, "ConfigMaps that were lost under 0.2.0");

@@ -21,6 +21,16 @@ async fn written(world: &OperatorWorld) -> Value {
     json!([set["spec"], settings["data"], templates["data"]])
 }
 
+/// Changes the stored choices as if an operator before the last release had made them.
+pub(crate) async fn store_old_agent(world: &OperatorWorld) {
+    let mut choices: Value =
+        serde_json::from_str(written(world).await[2]["choices.json"].as_str().unwrap()).unwrap();
+    choices["agentRevision"] = json!(4);
+    choices["agentImage"] = json!(OLD_AGENT);
+    let patch = json!({"data": {"choices.json": choices.to_string()}});
+    world.merge(&CONFIG_MAP, &names::last_good_template("pg"), &patch).await;
+}
+
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
 async fn a_held_cluster_only_grows_and_stops_and_then_starts_with_the_current_agent() {
@@ -35,11 +45,7 @@ async fn a_held_cluster_only_grows_and_stops_and_then_starts_with_the_current_ag
     bind_claims(&world, "1Gi").await;
     operator.wait_until_quiet(std::time::Duration::from_millis(500)).await;
     operator.kill();
-    let mut choices: Value =
-        serde_json::from_str(written(&world).await[2]["choices.json"].as_str().unwrap()).unwrap();
-    choices["agentRevision"] = json!(4);
-    let patch = json!({"data": {"choices.json": choices.to_string()}});
-    world.merge(&CONFIG_MAP, &names::last_good_template("pg"), &patch).await;
+    store_old_agent(&world).await;
     let before = (written(&world).await, world.pod_uids("pg").await);
 
     world.edit("pg", json!({"storage": {"size": "2Gi"}, "resources": {"requests": {"cpu": "2"}}})).await;

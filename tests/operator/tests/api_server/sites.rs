@@ -10,6 +10,7 @@ use kube::api::ListParams;
 use serde_json::{Value, json};
 
 use crate::fixtures::settled_cluster;
+use crate::hold::store_old_agent;
 use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{CLUSTER, CONFIG_MAP, OperatorWorld, ROLE};
@@ -243,8 +244,8 @@ async fn a_takeover_puts_no_refused_edit_into_effect() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_pause_withdraws_a_promotion() {
-    let (world, _operator) = active_site("site-pause").await;
+async fn a_pause_withdraws_a_promotion_and_a_hold_refuses_it() {
+    let (world, operator) = active_site("site-pause").await;
     let request = resign(&world).await;
     world.merge(&CLUSTER, "pg", &request.patch()).await;
     wait_for_request(&world, &["Running"]).await;
@@ -252,4 +253,12 @@ async fn a_pause_withdraws_a_promotion() {
     world.edit("pg", json!({"paused": true})).await;
     wait_for_request(&world, &["Paused", "withdraws"]).await;
     wait_for_settings(&world, |settings| settings.site_order.is_none()).await;
+
+    operator.kill();
+    store_old_agent(&world).await;
+    let _operator = TestOperator::start(&world).await;
+    world.wait_for_condition("pg", "AgentOutdated", "True", &["AgentTooOld"]).await;
+    world.edit("pg", json!({"paused": false})).await;
+    wait_for_request(&world, &["Refused", "AgentTooOld", "instances: 0"]).await;
+    wait_for_settings(&world, |settings| !settings.paused && settings.site_order.is_none()).await;
 }
