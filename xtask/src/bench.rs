@@ -16,7 +16,7 @@ use crate::cache::Cache;
 use crate::images::{clock, earlier};
 use crate::rig::StartedRig;
 use crate::workspace::{self, ForwardedArguments};
-use crate::{checkout, command, end_to_end};
+use crate::{checkout, end_to_end};
 
 const FAILOVER: &str = "failover";
 const PATRONI: [&str; 3] = ["patroni", "patroni-recommended", "patroni-fastest"];
@@ -96,11 +96,8 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         .filter(|it| !PATRONI.contains(it) && !["matriarch", "plain"].contains(it))
         .collect();
     for revision in &revisions {
-        let mut git = command::command(
-            "git",
-            ["merge-base", "--is-ancestor", "--end-of-options", OLDEST_PEER, revision],
-        );
-        command::output(git.current_dir(checkout::root())).with_context(|| {
+        let question = ["merge-base", "--is-ancestor", "--end-of-options", OLDEST_PEER, *revision];
+        checkout::git(&checkout::root(), &question).with_context(|| {
             format!("--peer {revision} is not plain, patroni, or a commit from {OLDEST_PEER} on")
         })?;
     }

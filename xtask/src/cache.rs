@@ -15,20 +15,16 @@ pub(crate) struct Cache {
 impl Cache {
     /// Opens `$MATRIARCH_CACHE`, which defaults to `~/.cache/matriarch`.
     pub(crate) fn open() -> Result<Self> {
-        let root = match std::env::var_os("MATRIARCH_CACHE") {
-            Some(path) => PathBuf::from(path),
-            None => {
-                PathBuf::from(std::env::var_os("HOME").context("neither MATRIARCH_CACHE nor HOME is set")?)
-                    .join(".cache/matriarch")
-            }
-        };
+        let variable = |name: &str| std::env::var_os(name).map(PathBuf::from);
+        let root = variable("MATRIARCH_CACHE").or_else(|| Some(variable("HOME")?.join(".cache/matriarch")));
+        let root = root.context("neither MATRIARCH_CACHE nor HOME is set")?;
         ensure!(root.is_absolute(), "MATRIARCH_CACHE must be an absolute path");
         // A rig node mounts its own file systems over these directories, so it would not see a cache there.
         ensure!(
             !["/run", "/var/log", "/proc", "/sys"].iter().any(|hidden| root.starts_with(hidden)),
             "MATRIARCH_CACHE must not be under /run, /var/log, /proc or /sys"
         );
-        fs::create_dir_all(&root).with_context(|| format!("creating {}", root.display()))?;
+        fs_err::create_dir_all(&root)?;
         Ok(Self { root })
     }
 
@@ -60,16 +56,14 @@ impl Cache {
         if finished.exists() {
             return Ok(finished);
         }
-        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs_err::create_dir_all(&directory)?;
         let lock_file = self.path(format!("locks/{kind}-{name}-{}", key.text()));
         let _lock = lock_aloud(&lock_file, &format!("{name}, which another process is making"))?;
         if finished.exists() {
             return Ok(finished);
         }
         let partial = directory.join(format!(".{name}-{}.{}", key.text(), std::process::id()));
-        let outcome = make(&partial).and_then(|()| {
-            fs::rename(&partial, &finished).with_context(|| format!("naming {}", finished.display()))
-        });
+        let outcome = make(&partial).and_then(|()| Ok(fs_err::rename(&partial, &finished)?));
         if outcome.is_err() {
             let _ = remove(&partial);
         }

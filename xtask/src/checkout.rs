@@ -1,9 +1,11 @@
-//! Locates the checkout that xtask works on, and builds commands that run cargo or xtask in it.
+//! Locates the checkout that xtask works on, and builds commands that run cargo, git or xtask in it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result};
+
+use crate::command;
 
 /// Returns the root of the checkout. Two checkouts that share a target directory also share one xtask binary.
 /// So the compile-time value of `CARGO_MANIFEST_DIR` may name the wrong checkout, and is only a fallback.
@@ -47,9 +49,13 @@ pub(crate) fn cargo<const N: usize>(arguments: [&str; N]) -> Command {
     cargo
 }
 
+/// Runs git in `tree`, and returns what it prints.
+pub(crate) fn git(tree: &Path, arguments: &[&str]) -> Result<String> {
+    command::output(command::command("git", arguments).current_dir(tree))
+}
+
 pub(crate) fn target_directory() -> Result<PathBuf> {
-    let printed =
-        crate::command::output(&mut cargo(["metadata", "--format-version=1", "--no-deps", "--locked"]))?;
+    let printed = command::output(&mut cargo(["metadata", "--format-version=1", "--no-deps", "--locked"]))?;
     let metadata: serde_json::Value =
         serde_json::from_str(&printed).context("reading what cargo metadata says")?;
     Ok(metadata["target_directory"].as_str().context("cargo metadata names no target directory")?.into())

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::io::{BufRead, BufReader, IsTerminal, Write};
 use std::os::unix::process::CommandExt;
-use std::process::{Command, ExitCode, Output, Stdio};
+use std::process::{Child, Command, ExitCode, Output, Stdio};
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -85,8 +85,7 @@ fn push_to_tail(tail: &mut VecDeque<String>, line: String) {
 pub(crate) fn output(command: &mut Command) -> Result<String> {
     let output =
         command.stdin(Stdio::null()).output().with_context(|| format!("starting {}", describe(command)))?;
-    check_status(command, &output)?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    checked_stdout(command, &output)
 }
 
 pub(crate) fn succeeds(command: &mut Command) -> Result<bool> {
@@ -111,8 +110,7 @@ pub(crate) fn feed(command: &mut Command, input: &[u8]) -> Result<String> {
         let _ = stdin.write_all(input);
     }
     let output = child.wait_with_output().with_context(|| format!("waiting for {}", describe(command)))?;
-    check_status(command, &output)?;
-    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+    checked_stdout(command, &output)
 }
 
 pub(crate) fn wait_until(
@@ -145,9 +143,9 @@ where
     command
 }
 
-fn check_status(command: &Command, output: &Output) -> Result<()> {
+fn checked_stdout(command: &Command, output: &Output) -> Result<String> {
     if output.status.success() {
-        return Ok(());
+        return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }
     let stderr = String::from_utf8_lossy(&output.stderr);
     bail!("{}: {}: {}", describe(command), output.status, last_lines(&stderr, TAIL_LINES))
@@ -162,6 +160,16 @@ pub(crate) fn describe(command: &Command) -> String {
     let mut words = vec![command.get_program().to_string_lossy().into_owned()];
     words.extend(command.get_args().take(4).map(|word| word.to_string_lossy().into_owned()));
     words.join(" ")
+}
+
+/// A process that is killed when this is dropped.
+pub(crate) struct Server(pub(crate) Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
 }
 
 /// Shows the progress of a step. Redraws one line on a terminal, and otherwise prints a line periodically.

@@ -1,10 +1,10 @@
 //! Installs programs from conda-forge if `micromamba` is available. Compiling them instead takes minutes.
 
-use std::fs::{self, Permissions};
+use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::cache::{Cache, Key};
 use crate::command;
@@ -38,9 +38,8 @@ pub(crate) fn kubernetes(cache: &Cache, version: &str) -> Result<PathBuf> {
             directory,
             &[&format!("kubernetes-server={version}"), &format!("kubernetes-client={version}")],
         )?;
-        fs::write(directory.join("kube"), KUBE).context("writing kube")?;
-        fs::set_permissions(directory.join("kube"), Permissions::from_mode(0o755))
-            .context("making kube executable")
+        fs_err::write(directory.join("kube"), KUBE)?;
+        Ok(fs_err::set_permissions(directory.join("kube"), Permissions::from_mode(0o755))?)
     })?;
     Ok(installed.join("kube"))
 }

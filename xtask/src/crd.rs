@@ -10,7 +10,7 @@ mod refused_parameters;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 
 use crate::{checkout, command, tidy, workspace};
 
@@ -64,16 +64,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
             stale.push(path.display().to_string());
             continue;
         }
-        if let Some(directory) = path.parent() {
-            std::fs::create_dir_all(directory)
-                .with_context(|| format!("creating {}", directory.display()))?;
-        }
-        std::fs::write(&path, &text).with_context(|| format!("writing {}", path.display()))?;
+        crate::files::write(&path, text)?;
         println!("{}", path.display());
     }
-    if !stale.is_empty() {
-        bail!("out of date, run `cargo xtask crd`: {}", stale.join(", "));
-    }
+    ensure!(stale.is_empty(), "out of date, run `cargo xtask crd`: {}", stale.join(", "));
     Ok(ExitCode::SUCCESS)
 }
 
@@ -83,9 +77,7 @@ fn subchart_files() -> Result<Vec<(PathBuf, String)>> {
     for path in tidy::files(&chart)? {
         let within = path.strip_prefix(&chart)?;
         if !within.starts_with("files") {
-            let text =
-                std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
-            copies.push((checkout::root().join(SUBCHART).join(within), text));
+            copies.push((checkout::root().join(SUBCHART).join(within), fs_err::read_to_string(&path)?));
         }
     }
     Ok(copies)
@@ -96,6 +88,5 @@ fn reference_page(name: &str) -> PathBuf {
 }
 
 fn api_source(file: &str) -> Result<String> {
-    let path = checkout::root().join("crates/api/src").join(file);
-    std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
+    Ok(fs_err::read_to_string(checkout::root().join("crates/api/src").join(file))?)
 }

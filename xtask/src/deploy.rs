@@ -92,7 +92,7 @@ pub(crate) fn run(target: &DeployTarget, options: &ImageNames) -> Result<()> {
 fn install(target: &DeployTarget, options: &ImageNames, tree: &Path) -> Result<()> {
     refuse_foreign_definitions(target)?;
     let values = tempfile::NamedTempFile::new().context("making a file for the chart's values")?;
-    std::fs::write(values.path(), values_of(options).to_string()).context("writing the chart's values")?;
+    fs_err::write(values.path(), values_of(options).to_string())?;
     let mut helm = target.helm(["upgrade", "--install", RELEASE])?;
     helm.arg(tree.join("charts").join(OPERATOR));
     helm.args(["--namespace", NAMESPACE, "--create-namespace", "--wait", "--timeout", "180s", "--values"]);
@@ -147,10 +147,10 @@ pub(crate) fn variants(chart: &str) -> Result<Vec<(String, Vec<std::ffi::OsStrin
     let mut variants = vec![("as it is".to_owned(), Vec::new())];
     let directory = checkout::root().join("charts").join(chart).join("ci");
     if directory.exists() {
-        for entry in std::fs::read_dir(&directory).context("listing a chart's variants")? {
-            let path = entry.context("listing a chart's variants")?.path();
-            let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-            variants.push((name, vec!["--values".into(), path.into()]));
+        for entry in fs_err::read_dir(directory)? {
+            let entry = entry?;
+            let name = entry.file_name().to_string_lossy().into_owned();
+            variants.push((name, vec!["--values".into(), entry.path().into()]));
         }
     }
     Ok(variants)

@@ -28,9 +28,7 @@ pub(crate) fn run() -> Result<ExitCode> {
     let book = tempfile::tempdir()?;
     fs::copy(checkout::root().join("xtask/book.toml"), book.path().join("book.toml"))?;
     for (path, text) in files {
-        let path = book.path().join("src").join(path);
-        let written = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&path, text));
-        written.with_context(|| format!("writing {}", path.display()))?;
+        crate::files::write(book.path().join("src").join(path), text)?;
     }
     let site = checkout::target_directory()?.join("manual");
     let mut build = command::command(tools::ensure("mdbook", MDBOOK_VERSION)?, ["build", "--dest-dir"]);

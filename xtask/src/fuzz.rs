@@ -1,6 +1,5 @@
 //! Builds the targets of `tests/fuzz` with coverage instrumentation, and runs each with libFuzzer.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
@@ -43,7 +42,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
             continue;
         }
         let corpus = home.join(target);
-        fs::create_dir_all(&corpus).with_context(|| format!("creating {}", corpus.display()))?;
+        fs_err::create_dir_all(&corpus)?;
         let mut fuzzer = Command::new(programs.join(target));
         fuzzer.arg(&corpus).args(["-verbosity=0", "-print_final_stats=1", "-print_funcs=0", "-timeout=20"]);
         // A session needs a long script to reach its second primary, so do not begin with short inputs.

@@ -2,14 +2,13 @@
 //! The results are cached by the hash of each module.
 
 use std::fmt::Write as _;
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 
 use crate::cache::{Cache, Key};
-use crate::{command, conda, packages};
+use crate::{command, conda, files, packages};
 
 /// The Kubernetes version whose Go module is checked in. Others come from conda-forge or need [`resolve`].
 pub(crate) const KUBERNETES: &str = "1.36.4";
@@ -210,16 +209,12 @@ impl GoModule {
     fn build(&self, compiler: &Path, directory: &Path) -> Result<()> {
         let source = tempfile::tempdir().context("making a directory for a Go module")?;
         for (name, text) in &self.files {
-            let path = source.path().join(name);
-            let parent = path.parent().unwrap_or(source.path());
-            fs::create_dir_all(parent)
-                .and_then(|()| fs::write(&path, text))
-                .with_context(|| format!("writing {name}"))?;
+            files::write(source.path().join(name), text)?;
         }
         if !self.files.iter().any(|(name, _)| *name == "go.sum") {
             resolve(compiler, source.path(), self.files.iter().find(|(name, _)| *name == "go.mod"))?;
         }
-        fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs_err::create_dir_all(directory)?;
         for (program, package) in self.programs {
             let mut build = go(compiler, source.path(), "readonly");
             build.args(["build", "-v", "-trimpath", "-tags", self.tags, "-ldflags", &self.linker_flags]);
@@ -246,9 +241,8 @@ fn resolve(compiler: &Path, source: &Path, module: Option<&(&'static str, String
     download.args(["mod", "download", "-json", &format!("k8s.io/kubernetes@v{version}")]);
     let answer: serde_json::Value = serde_json::from_str(&command::output(&mut download)?)
         .context("reading what go mod download says")?;
-    let theirs =
-        answer.get("GoMod").and_then(serde_json::Value::as_str).context("go mod download names no go.mod")?;
-    let theirs = fs::read_to_string(theirs).with_context(|| format!("reading {theirs}"))?;
+    let theirs = answer["GoMod"].as_str().context("go mod download names no go.mod")?;
+    let theirs = fs_err::read_to_string(theirs)?;
     let staging = version.replacen("1.", "0.", 1);
     let mut text = format!(
         "module rig.test/kube\n\ngo 1.26.0\n\ngodebug default=go1.26\n\nrequire k8s.io/kubernetes v{version}\n\nreplace (\n"
@@ -259,13 +253,13 @@ fn resolve(compiler: &Path, source: &Path, module: Option<&(&'static str, String
         }
     }
     text.push_str(")\n");
-    fs::write(source.join("go.mod"), text).context("writing go.mod")?;
+    fs_err::write(source.join("go.mod"), text)?;
     let mut tidy = go(compiler, source, "mod");
     tidy.args(["mod", "tidy"]);
     command::run(&format!("resolve the modules of Kubernetes {version}"), tidy)
 }
 
-fn go(compiler: &Path, directory: &Path, mode: &str) -> std::process::Command {
+pub(crate) fn go(compiler: &Path, directory: &Path, mode: &str) -> std::process::Command {
     let mut command = std::process::Command::new(compiler);
     command
         .current_dir(directory)

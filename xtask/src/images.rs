@@ -225,7 +225,7 @@ fn pause(cache: &Cache) -> Result<PathBuf> {
     cache.ensure("images", "pause", &key, ".tar", |path| {
         let scratch = tempfile::tempdir().context("making a directory for a program")?;
         let (source, program) = (scratch.path().join("pause.c"), scratch.path().join("pause"));
-        std::fs::write(&source, SOURCE).context("writing a program")?;
+        fs_err::write(&source, SOURCE)?;
         command::output(Command::new("gcc").args(["-static", "-O2", "-s", "-o"]).arg(&program).arg(&source))?;
         archive::write_with_layer(cache, PAUSE, Architecture::HOST, &config, path, |tar| {
             tar.program("pause", &program)
@@ -236,16 +236,14 @@ fn pause(cache: &Cache) -> Result<PathBuf> {
 /// Puts an archive into `directory`, along with its bill of materials if it has one. The new file names omit
 /// the cache's hash.
 fn publish(archive: &Path, directory: &Path) -> Result<PathBuf> {
-    std::fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+    fs_err::create_dir_all(directory)?;
     let stem = archive.file_stem().unwrap_or_default().to_string_lossy();
     let name = stem.rsplit_once('-').map_or(&*stem, |(name, _hash)| name);
     let place = |file: &Path, suffix: &str| {
         let target = directory.join(format!("{name}{suffix}"));
         crate::cache::remove(&target)?;
-        if std::fs::hard_link(file, &target).is_err() {
-            std::fs::copy(file, &target).with_context(|| format!("copying to {}", target.display()))?;
-        }
-        Ok(target)
+        fs_err::copy(file, &target)?;
+        anyhow::Ok(target)
     };
     let bill = archive.with_file_name(format!("{stem}{}", sbom::SUFFIX));
     if bill.exists() {

@@ -106,7 +106,7 @@ impl MachineFacts {
             let space = rustix::fs::statvfs(directory).context("measuring the free space")?;
             free_gib.push((directory.display().to_string(), (space.f_bavail * space.f_frsize) >> 30));
         }
-        let mounts = fs::read_to_string("/proc/mounts").context("reading the mounts")?;
+        let mounts = fs_err::read_to_string("/proc/mounts")?;
         Ok(Self {
             is_root: rustix::process::geteuid().is_root(),
             distribution: Distribution::from_os_release(

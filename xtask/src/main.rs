@@ -11,6 +11,7 @@ mod deploy;
 mod differential;
 mod docs;
 mod end_to_end;
+mod files;
 mod fuzz;
 mod golang;
 mod images;

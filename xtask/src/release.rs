@@ -8,11 +8,10 @@ mod image;
 mod plugin;
 
 use std::fmt::Write as _;
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::cache::Cache;
 use crate::images::{self, Architecture};
@@ -65,7 +64,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     packages::provide("skopeo", "skopeo")?;
     let helm = golang::helm(&cache)?;
     let out = &arguments.out;
-    fs::create_dir_all(out).with_context(|| format!("creating {}", out.display()))?;
+    fs_err::create_dir_all(out)?;
 
     let bill_of = |it: Architecture| out.join(format!("matriarch-{VERSION}-{}.cdx.json", it.name()));
     let (digest, new_image) = provide_image(&cache, &registry, bill_of)?;
@@ -109,15 +108,14 @@ fn provide_image(
     {
         eprintln!("✓ the image of this commit is published already, and is kept");
         for architecture in Architecture::ALL {
-            fs::write(bill_of(architecture), published.bill(registry, architecture)?)
-                .context("writing a bill of materials")?;
+            fs_err::write(bill_of(architecture), published.bill(registry, architecture)?)?;
         }
         return Ok((published.digest, None));
     }
     let mut archives = Vec::new();
     for architecture in Architecture::ALL {
         let (archive, bill) = images::product(cache, architecture)?;
-        fs::copy(bill, bill_of(architecture)).context("writing a bill of materials")?;
+        fs_err::copy(bill, bill_of(architecture))?;
         archives.push((architecture, archive));
     }
     let image = image::Image::assemble(cache, &archives, commit.as_deref())?;
@@ -157,12 +155,14 @@ fn write_checksums(files: &[PathBuf], out: &Path) -> Result<PathBuf> {
         writeln!(text, "{}  {}", images::sha256(file)?, file.file_name().unwrap_or_default().display())?;
     }
     let path = out.join("SHA256SUMS");
-    fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
+    fs_err::write(&path, text)?;
     Ok(path)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

@@ -30,8 +30,8 @@ use clap::{Subcommand, ValueEnum};
 use rustix::process::Signal;
 
 use crate::cache::Cache;
-use crate::command;
 use crate::golang::RigPrograms;
+use crate::{command, files};
 pub(crate) use layout::CONTROL_PLANE_RIG;
 use layout::{RigLayout, RigNode};
 pub(crate) use net::load_bridge_filter;
@@ -107,23 +107,14 @@ enum RigCommand {
         lines: u32,
     },
     #[command(hide = true)]
-    Relay {
-        #[arg(long)]
-        port: u16,
-    },
+    Relay,
     #[command(hide = true)]
     Answer {
         #[arg(value_enum)]
         fault: api_faults::ApiFault,
     },
     #[command(hide = true)]
-    Boot {
-        node: RigNode,
-        #[arg(long)]
-        kube: PathBuf,
-        #[arg(long)]
-        containerd: PathBuf,
-    },
+    Boot { node: RigNode },
 }
 
 #[derive(Clone, Copy, ValueEnum)]
@@ -205,9 +196,9 @@ pub(crate) fn run(arguments: Arguments) -> Result<ExitCode> {
         RigCommand::Volume { name, action } => volume::run(&layout, &name, action)?,
         RigCommand::Etcd { action } => etcd::run(&layout, action)?,
         RigCommand::Logs { component, follow, lines } => return logs(&layout, component, follow, lines),
-        RigCommand::Relay { port } => match relay::run(port)? {},
+        RigCommand::Relay => match relay::run(&layout)? {},
         RigCommand::Answer { fault } => match api_faults::run(&layout, fault)? {},
-        RigCommand::Boot { node, kube, containerd } => match boot::run(&layout, node, &kube, &containerd)? {},
+        RigCommand::Boot { node } => match boot::run(&layout, node)? {},
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -289,17 +280,11 @@ fn logs(layout: &RigLayout, component: Option<String>, follow: bool, lines: u32)
     let live = layout.path("log");
     let directory = if live.exists() { live } else { layout.home().join("last-log") };
     let Some(component) = component else {
-        let entries = std::fs::read_dir(&directory).context("there are no logs")?;
-        let mut names: Vec<_> = entries
-            .filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.strip_suffix(".log")?.to_owned()))
-            .collect();
-        names.sort();
-        println!("{}", names.join("\n"));
+        ensure!(directory.exists(), "there are no logs");
+        println!("{}", files::names(&directory, ".log").join("\n"));
         return Ok(ExitCode::SUCCESS);
     };
     let mut tail = command::command("tail", ["-n", &lines.to_string()]);
-    if follow {
-        tail.arg("-F");
-    }
+    tail.args(follow.then_some("-F"));
     command::replace(tail.arg("--").arg(directory.join(format!("{component}.log"))))
 }

@@ -36,13 +36,13 @@ struct RbacRule {
 
 pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let path = checkout::root().join(PAGE);
-    let current = std::fs::read_to_string(&path).with_context(|| format!("reading {PAGE}"))?;
+    let current = fs_err::read_to_string(&path)?;
     let page = replace_table(&current, "members", &table(&member_rules()?, MEMBER)?)?;
     let page = replace_table(&page, "the operator", &table(&operator_rules()?, OPERATOR)?)?;
     if arguments.check {
         ensure!(page == current, "{PAGE} does not show the rights as they are; run `cargo xtask rights`");
     } else if page != current {
-        std::fs::write(&path, page).with_context(|| format!("writing {PAGE}"))?;
+        fs_err::write(&path, page)?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -65,7 +65,6 @@ fn operator_rules() -> Result<Vec<RbacRule>> {
 fn rules_of(rendered: &str) -> Result<Vec<RbacRule>> {
     #[derive(Deserialize)]
     struct Object {
-        kind: String,
         metadata: Metadata,
         #[serde(default)]
         rules: Vec<RbacRule>,
@@ -83,7 +82,7 @@ fn rules_of(rendered: &str) -> Result<Vec<RbacRule>> {
         let object: Object = serde_yaml::from_str(text).context("reading a rendered Role")?;
         // A role with an `aggregate-to-` label extends the roles of users. It grants the operator nothing.
         let aggregated = object.metadata.labels.keys().any(|key| key.contains("/aggregate-to-"));
-        if ["Role", "ClusterRole"].contains(&object.kind.as_str()) && !aggregated {
+        if !aggregated {
             rules.extend(object.rules);
         }
     }

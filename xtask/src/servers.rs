@@ -15,7 +15,7 @@ use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context, Result, ensure};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind_recursive, unmount};
-use rustix::process::{WaitOptions, pivot_root};
+use rustix::process::{Pid, WaitOptions, pivot_root};
 
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, conda, images, packages};
@@ -87,11 +87,10 @@ pub(crate) fn ensure_source(cache: &Cache, major: u8) -> Result<PathBuf> {
         return Ok(of_major(major)?.root);
     }
     ensure!(conda::is_available(), "PostgreSQL {major} comes from conda-forge: install micromamba");
-    let (base, archive) =
-        images::postgres(cache, |it| it == images::DEFAULT_MAJOR)?.pop().context("no image")?;
+    let archive = images::debian::of_major(images::DEFAULT_MAJOR)?.ensure(cache)?;
     let key = Key::new("source 1").with(archive.as_os_str().as_encoded_bytes());
     cache.ensure("servers", &format!("source-{major}"), &key, "", |root| {
-        unpack(base, &archive, root)?;
+        unpack(images::DEFAULT_MAJOR, &archive, root)?;
         let home = format!("usr/lib/postgresql/{major}");
         conda::install(
             &root.join(&home),
@@ -164,7 +163,7 @@ pub(crate) fn unpack(major: u8, archive: &Path, root: &Path) -> Result<()> {
 
 /// Unpacks the only layer of an image into `root`.
 pub(crate) fn unpack_layer(archive: &Path, root: &Path) -> Result<()> {
-    fs::create_dir_all(root).with_context(|| format!("creating {}", root.display()))?;
+    fs_err::create_dir_all(root)?;
     let mut outer = Command::new("tar");
     outer.args(["--extract", "--to-stdout", "--wildcards", "*/layer.tar", "--file"]).arg(archive);
     let mut outer = outer.stdout(Stdio::piped()).spawn().context("starting tar")?;
@@ -235,14 +234,13 @@ pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
         }
     }
     let child = program.uid(POSTGRES_UID).gid(POSTGRES_UID).spawn().context("starting the program")?;
-    let child = i32::try_from(child.id()).context("a PID out of range")?;
     loop {
         let Some((pid, status)) =
             rustix::process::wait(WaitOptions::empty()).context("waiting for a process")?
         else {
             continue;
         };
-        if pid.as_raw_nonzero().get() == child {
+        if pid == Pid::from_child(&child) {
             let code = status.exit_status().and_then(|code| u8::try_from(code).ok());
             return Ok(code.map_or(ExitCode::FAILURE, ExitCode::from));
         }

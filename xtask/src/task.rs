@@ -69,34 +69,28 @@ pub(crate) enum Xtask {
 }
 
 pub(crate) fn run() -> Result<ExitCode> {
-    Xtask::parse().run()
-}
-
-impl Xtask {
-    fn run(self) -> Result<ExitCode> {
-        match self {
-            Self::Rig(arguments) => rig::run(arguments),
-            Self::Images(arguments) => images::run(&arguments),
-            Self::Deploy(arguments) => deploy::command(&arguments),
-            Self::Demo(arguments) => demo::run(&arguments),
-            Self::Test(arguments) => test::run(&arguments),
-            Self::Ci => test::ci(),
-            Self::Check => test::check(),
-            Self::BuildAhead { group, scope } => test::build_ahead(&group, scope),
-            Self::Life(forwarded) => life::run(&forwarded.arguments),
-            Self::Bench(arguments) => bench::run(&arguments),
-            Self::Tidy(arguments) => tidy::run(&arguments),
-            Self::Crd(arguments) => crd::run(&arguments),
-            Self::Docs => docs::run(),
-            Self::Release(arguments) => release::run(&arguments),
-            Self::Rights(arguments) => rights::run(&arguments),
-            Self::Sim(arguments) => sim::run(&arguments),
-            Self::Differential(arguments) => differential::run(&arguments),
-            Self::Fuzz(arguments) => fuzz::run(&arguments),
-            Self::Vocabulary => vocabulary::run(),
-            Self::Servers(arguments) => servers::run(&arguments),
-            Self::Guest => test::packaging::cgroup_v2::run(),
-        }
+    match Xtask::parse() {
+        Xtask::Rig(arguments) => rig::run(arguments),
+        Xtask::Images(arguments) => images::run(&arguments),
+        Xtask::Deploy(arguments) => deploy::command(&arguments),
+        Xtask::Demo(arguments) => demo::run(&arguments),
+        Xtask::Test(arguments) => test::run(&arguments),
+        Xtask::Ci => test::ci(),
+        Xtask::Check => test::check(),
+        Xtask::BuildAhead { group, scope } => test::build_ahead(&group, scope),
+        Xtask::Life(forwarded) => life::run(&forwarded.arguments),
+        Xtask::Bench(arguments) => bench::run(&arguments),
+        Xtask::Tidy(arguments) => tidy::run(&arguments),
+        Xtask::Crd(arguments) => crd::run(&arguments),
+        Xtask::Docs => docs::run(),
+        Xtask::Release(arguments) => release::run(&arguments),
+        Xtask::Rights(arguments) => rights::run(&arguments),
+        Xtask::Sim(arguments) => sim::run(&arguments),
+        Xtask::Differential(arguments) => differential::run(&arguments),
+        Xtask::Fuzz(arguments) => fuzz::run(&arguments),
+        Xtask::Vocabulary => vocabulary::run(),
+        Xtask::Servers(arguments) => servers::run(&arguments),
+        Xtask::Guest => test::packaging::cgroup_v2::run(),
     }
 }
 

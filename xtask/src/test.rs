@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 
-use crate::{checkout, command, machine};
+use crate::{checkout, machine};
 pub(crate) use arguments::Arguments;
 use background::BackgroundBuilds;
 pub(crate) use background::build_ahead;
@@ -49,8 +49,7 @@ pub(crate) fn ci() -> Result<ExitCode> {
 
 pub(crate) fn check() -> Result<ExitCode> {
     let outcome = run_scope(&Arguments::default(), Scope::Check);
-    let changes =
-        command::output(command::command("git", ["status", "--short"]).current_dir(checkout::root()))?;
+    let changes = checkout::git(&checkout::root(), &["status", "--short"])?;
     if !changes.is_empty() {
         print!("\nThese files are not committed, so CI would test something else:\n{changes}");
     }

@@ -5,11 +5,11 @@ mod agent_parts;
 pub(crate) mod links;
 mod unrun_tests;
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode};
 
 use anyhow::{Context, Result};
+use fs_err::read_to_string;
 
 use crate::{checkout, command, tools};
 
@@ -110,22 +110,23 @@ pub(crate) const HOUSE_RULES: [HouseRule; 11] = [
 ];
 
 fn pure_dependencies(tree: &Path) -> Result<Vec<String>> {
-    let mut offenders = Vec::new();
-    for (directory, allowed) in PURE {
-        for name in dependencies(&tree.join(directory))? {
-            if !allowed.contains(&name.as_str()) {
-                offenders.push(format!("{directory} depends on {name}"));
-            }
-        }
-    }
-    Ok(offenders)
+    offending_dependencies(tree, &PURE, |allowed, name| !allowed.contains(&name))
 }
 
 fn forbidden_dependencies(tree: &Path) -> Result<Vec<String>> {
+    offending_dependencies(tree, &FORBIDDEN_DEPENDENCIES, |forbidden, name| forbidden.contains(&name))
+}
+
+/// `offends` gets a crate's list from `crates`, and one of its dependencies.
+fn offending_dependencies(
+    tree: &Path,
+    crates: &[(&str, &[&str])],
+    offends: impl Fn(&[&str], &str) -> bool,
+) -> Result<Vec<String>> {
     let mut offenders = Vec::new();
-    for (directory, forbidden) in FORBIDDEN_DEPENDENCIES {
-        for name in dependencies(&tree.join(directory))? {
-            if forbidden.contains(&name.as_str()) {
+    for &(directory, list) in crates {
+        for name in dependency_names(&read_to_string(tree.join(directory).join("Cargo.toml"))?) {
+            if offends(list, &name) {
                 offenders.push(format!("{directory} depends on {name}"));
             }
         }
@@ -137,7 +138,7 @@ fn pure_sources(tree: &Path) -> Result<Vec<String>> {
     let mut offenders = Vec::new();
     for (directory, _) in PURE {
         for file in sources(&tree.join(directory).join("src"))? {
-            let text = read(&file)?;
+            let text = read_to_string(&file)?;
             for (number, line) in without_tests(&text).lines().enumerate() {
                 let code = line.split("//").next().unwrap_or_default();
                 if let Some(word) = IMPURE.into_iter().find(|word| code.contains(word)) {
@@ -150,41 +151,27 @@ fn pure_sources(tree: &Path) -> Result<Vec<String>> {
 }
 
 fn long_mains(tree: &Path) -> Result<Vec<String>> {
-    let mut offenders = Vec::new();
-    for file in all_sources(tree)?.into_iter().filter(|file| file.ends_with("src/main.rs")) {
-        let lines = read(&file)?.lines().count();
-        if lines > MAX_LINES_MAIN {
-            offenders.push(format!("{}: {lines} lines", file.display()));
-        }
-    }
-    Ok(offenders)
+    check_sources(tree, |file, text| {
+        let lines = text.lines().count();
+        (file.ends_with("src/main.rs") && lines > MAX_LINES_MAIN).then(|| format!("{lines} lines"))
+    })
 }
 
 fn long_files(tree: &Path) -> Result<Vec<String>> {
-    let mut offenders = Vec::new();
-    for file in all_sources(tree)? {
-        let lines = without_tests(&read(&file)?).lines().count();
-        if lines > MAX_LINES {
-            offenders.push(format!("{}: {lines} lines", file.display()));
-        }
-    }
-    Ok(offenders)
+    check_sources(tree, |_, text| {
+        let lines = without_tests(text).lines().count();
+        (lines > MAX_LINES).then(|| format!("{lines} lines"))
+    })
 }
 
 fn undocumented(tree: &Path) -> Result<Vec<String>> {
-    let mut offenders = Vec::new();
-    for file in all_sources(tree)? {
-        if !read(&file)?.trim_start().starts_with("//!") {
-            offenders.push(file.display().to_string());
-        }
-    }
-    Ok(offenders)
+    check_sources(tree, |_, text| (!text.trim_start().starts_with("//!")).then(|| "no `//!`".to_owned()))
 }
 
 fn vague_names(tree: &Path) -> Result<Vec<String>> {
-    let mut offenders = Vec::new();
-    for file in all_sources(tree)? {
-        for line in read(&file)?.lines() {
+    check_sources(tree, |_, text| {
+        let mut names = Vec::new();
+        for line in text.lines() {
             let mut words = line.split(|c: char| !c.is_alphanumeric() && c != '_');
             while let Some(word) = words.next() {
                 if ["struct", "enum", "trait", "mod"].contains(&word)
@@ -196,16 +183,12 @@ fn vague_names(tree: &Path) -> Result<Vec<String>> {
                     && name != "FieldManager"
                     && !line.trim_start().starts_with("//")
                 {
-                    offenders.push(format!("{}: {name}", file.display()));
+                    names.push(name.to_owned());
                 }
             }
         }
-    }
-    Ok(offenders)
-}
-
-fn dependencies(directory: &Path) -> Result<Vec<String>> {
-    Ok(dependency_names(&read(&directory.join("Cargo.toml"))?))
+        names
+    })
 }
 
 fn dependency_names(manifest: &str) -> Vec<String> {
@@ -226,15 +209,15 @@ fn dependency_names(manifest: &str) -> Vec<String> {
 }
 
 fn without_tests(text: &str) -> &str {
-    match text.find("\n#[cfg(test)]\nmod tests {") {
-        Some(end) => text.get(..end).unwrap_or(text),
-        None => text,
-    }
+    text.split_once("\n#[cfg(test)]\nmod tests {").map_or(text, |(code, _)| code)
 }
 
-/// Our source files, except those whose path marks them as tests.
-fn all_sources(tree: &Path) -> Result<Vec<PathBuf>> {
-    let mut files = Vec::new();
+/// Lists the faults that `find` sees in our source files, except those whose path marks them as tests.
+fn check_sources<Faults: IntoIterator<Item = String>>(
+    tree: &Path,
+    find: impl Fn(&Path, &str) -> Faults,
+) -> Result<Vec<String>> {
+    let mut offenders = Vec::new();
     for directory in SOURCES {
         for file in sources(&tree.join(directory))? {
             let within = file.strip_prefix(tree).unwrap_or(&file);
@@ -242,12 +225,12 @@ fn all_sources(tree: &Path) -> Result<Vec<PathBuf>> {
             let test = within.components().skip(1).any(|part| part.as_os_str() == "tests")
                 || within.file_name().is_some_and(|name| name == "tests.rs");
             if !test {
-                files.push(within.to_owned());
+                let faults = find(&file, &read_to_string(&file)?).into_iter();
+                offenders.extend(faults.map(|fault| format!("{}: {fault}", file.display())));
             }
         }
     }
-    let files = files.into_iter().map(|file| tree.join(file)).collect();
-    Ok(files)
+    Ok(offenders)
 }
 
 fn sources(directory: &Path) -> Result<Vec<PathBuf>> {
@@ -261,9 +244,8 @@ pub(crate) fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     let mut files = Vec::new();
     let mut pending = vec![directory.to_owned()];
     while let Some(directory) = pending.pop() {
-        let entries = fs::read_dir(&directory).with_context(|| format!("listing {}", directory.display()))?;
-        for entry in entries {
-            let path = entry.with_context(|| format!("listing {}", directory.display()))?.path();
+        for entry in fs_err::read_dir(directory)? {
+            let path = entry?.path();
             if path.is_symlink() || NOT_OURS.into_iter().any(|name| path.ends_with(name)) {
                 continue;
             }
@@ -278,12 +260,10 @@ pub(crate) fn files(directory: &Path) -> Result<Vec<PathBuf>> {
     Ok(files)
 }
 
-fn read(file: &Path) -> Result<String> {
-    fs::read_to_string(file).with_context(|| format!("reading {}", file.display()))
-}
-
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

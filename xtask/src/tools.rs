@@ -17,10 +17,7 @@ pub(crate) fn ensure(name: &str, version: &str) -> Result<PathBuf> {
 /// Prefers conda-forge, which takes seconds. A build from source takes minutes.
 fn install(name: &str, version: &str, directory: &Path) -> Result<()> {
     if conda::is_available() {
-        match conda::install(directory, &[&format!("{name}={version}")]) {
-            Ok(()) => return Ok(()),
-            Err(error) => eprintln!("{error:#}"),
-        }
+        return conda::install(directory, &[&format!("{name}={version}")]);
     }
     let mut install = checkout::cargo(["install", "--locked", name, "--version", version, "--root"]);
     install.arg(directory);

@@ -2,10 +2,9 @@
 //! supported major version. `cargo xtask test postgres session_sql` checks them.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Result, bail};
 
 use crate::{checkout, command, servers};
 
@@ -39,6 +38,5 @@ fn write_list(file: &str, names: &Marks, mark: &str, is_marked: impl Fn(&[bool])
         .iter()
         .flat_map(|(name, marks)| [name.as_str(), if is_marked(marks) { mark } else { "" }, "\n"])
         .collect();
-    let path = checkout::root().join("crates/session/src/sql").join(file);
-    fs::write(&path, text).with_context(|| format!("writing {}", path.display()))
+    Ok(fs_err::write(checkout::root().join("crates/session/src/sql").join(file), text)?)
 }

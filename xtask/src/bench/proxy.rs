@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 use crate::cache::{Cache, Key};
 use crate::images::{self, Architecture, DEFAULT_MAJOR};
@@ -13,11 +13,10 @@ pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     workspace::forward_help("matriarch-agent-tests", "proxy-bench", arguments)?;
     packages::ensure_installed()?;
     let cache = Cache::open()?;
-    let (major, archive) =
-        images::postgres(&cache, |major| major == DEFAULT_MAJOR)?.pop().context("no image")?;
+    let archive = images::debian::of_major(DEFAULT_MAJOR)?.ensure(&cache)?;
     let key = Key::new("pgbouncer trixie 1").with(archive.as_os_str().as_encoded_bytes());
     let root = cache.ensure("servers", "pgbouncer", &key, "", |root| {
-        servers::unpack(major, &archive, root)?;
+        servers::unpack(DEFAULT_MAJOR, &archive, root)?;
         packages::extract(
             &cache,
             "trixie",
@@ -26,8 +25,8 @@ pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
             &root.join("opt/pgbouncer"),
         )
     })?;
-    std::fs::copy(images::released_proxy()?, root.join("opt/proxy")).context("copying the proxy inside")?;
-    let mut runner = ServerRoot { major, root }.runner()?;
+    fs_err::copy(images::released_proxy()?, root.join("opt/proxy"))?;
+    let mut runner = ServerRoot { major: DEFAULT_MAJOR, root }.runner()?;
     // The agents take no part in a transaction, so they need no optimisation.
     runner.arg(workspace::program("matriarch-agent-tests", "dev")?.get_program());
     super::run_program(

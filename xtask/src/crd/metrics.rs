@@ -24,8 +24,7 @@ pub(super) fn page() -> Result<String> {
         "{GENERATED}\n# Metrics\n\nEach program serves `/metrics`, with `matriarch_build_info` (always 1, by component and version) and the metrics below.\nThe names after \"by\" are labels.\n"
     );
     for (component, file, served_by) in COMPONENTS {
-        let path = checkout::root().join("crates").join(file);
-        let source = std::fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))?;
+        let source = fs_err::read_to_string(checkout::root().join("crates").join(file))?;
         let table = table(component, &source).with_context(|| format!("reading the metrics of {file}"))?;
         write!(page, "\n## The {component}\n\n{served_by}\n\n{table}")?;
     }

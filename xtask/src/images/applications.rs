@@ -1,6 +1,5 @@
 //! Builds one image with the unchanged programs of `examples/applications`: Airflow, Keycloak, osm2pgsql and pypgstac.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -58,7 +57,7 @@ pub(super) fn ensure(cache: &Cache) -> Result<PathBuf> {
 
 fn fetch(home: &Path) -> Result<()> {
     for (name, content) in FILES {
-        fs::write(home.join(name), content).with_context(|| format!("writing {name}"))?;
+        fs_err::write(home.join(name), content)?;
     }
     wheels::install("fetch Airflow and pypgstac", &home.join("requirements.txt"), &home.join("python"))?;
     drivers::fetch_jars(home)?;

@@ -114,8 +114,7 @@ impl LayerWriter {
 
     /// Adds an executable copy of `source`.
     pub(crate) fn program(&mut self, name: &str, source: &Path) -> Result<()> {
-        let contents = std::fs::read(source).with_context(|| format!("reading {}", source.display()))?;
-        add_file(&mut self.0, name, 0o755, &contents)
+        self.file(name, 0o755, &fs_err::read(source)?)
     }
 
     fn finish(self) -> Result<()> {

@@ -14,7 +14,7 @@ use super::archive::{self, Config};
 use super::debian;
 use super::wheels::{self, PYTHON};
 use crate::cache::{Cache, Key};
-use crate::{checkout, command, packages};
+use crate::{checkout, command, golang, packages};
 
 pub(crate) const REFERENCE: &str = "rig.test/drivers:dev";
 const RUNTIMES: [&str; 6] =
@@ -39,14 +39,13 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
     cache.ensure("images", "drivers", &key, ".tar", |path| {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for programs")?;
         let home = scratch.path().join("drivers");
-        std::fs::create_dir(&home).context("making a directory for programs")?;
+        fs_err::create_dir(&home)?;
         command::feed(Command::new("tar").args(["--extract", "--directory"]).arg(&home), &source)?;
         python_and_node(&home)?;
         go(&home.join("go"))?;
         java(&home.join("java"))?;
         // Cache cargo's target directory, so that updating one driver does not recompile the other drivers.
         rust(&home.join("rust"), &cache.path("drivers-target"))?;
-        let mut arguments = arguments.clone();
         arguments.push(format!("--customize-hook=copy-in {} /opt", home.display()));
         let layer = scratch.path().join("root.tar");
         postgres.bootstrap(&arguments, &layer)?;
@@ -83,15 +82,14 @@ fn python_and_node(home: &Path) -> Result<()> {
 }
 
 fn go(source: &Path) -> Result<()> {
-    let compiler = crate::golang::compiler(&Cache::open()?)?;
+    let compiler = golang::compiler(&Cache::open()?)?;
     let go = |arguments: &[&str]| {
-        let mut go = Command::new(&compiler);
-        go.args(arguments).current_dir(source).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly");
-        go.env("GOTOOLCHAIN", "auto");
+        let mut go = golang::go(&compiler, source, "readonly");
+        go.args(arguments);
         go
     };
     command::run("check the Go program", go(&["vet", "."]))?;
-    command::run("build the Go program", go(&["build", "-trimpath", "-buildvcs=false", "-o", "drivers", "."]))
+    command::run("build the Go program", go(&["build", "-trimpath", "-o", "drivers", "."]))
 }
 
 /// Puts the dependencies of a `pom.xml` beside it, and checks their hashes.
@@ -126,7 +124,5 @@ fn rust(source: &Path, target: &Path) -> Result<()> {
     command::run("check the Rust program", lint)?;
     command::run("build the Rust program", cargo("build")?)?;
     let program = target.join(Architecture::HOST.rust_target()).join("debug/drivers");
-    std::fs::copy(&program, source.join("drivers"))
-        .map(drop)
-        .with_context(|| format!("copying {}", program.display()))
+    Ok(fs_err::copy(program, source.join("drivers")).map(drop)?)
 }

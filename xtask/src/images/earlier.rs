@@ -54,9 +54,7 @@ fn write_image(
 
 /// Builds a git revision, and returns the directory with its sources and its image.
 pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<PathBuf> {
-    let git = |arguments: &[&str]| {
-        command::output(command::command("git", arguments).current_dir(checkout::root()))
-    };
+    let git = |arguments: &[&str]| checkout::git(&checkout::root(), arguments);
     let commit = git(&["rev-parse", "--verify", "--end-of-options", &format!("{revision}^{{commit}}")])?;
     cache.ensure("images", "earlier", &Key::new("earlier 3").with(&commit).with(profile), "", |tree| {
         // Revisions share compiled dependencies here, one revision at a time. Our own crates are compiled again,
@@ -66,7 +64,7 @@ pub(crate) fn ensure(cache: &Cache, revision: &str, profile: &str) -> Result<Pat
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for the build")?;
         let source = scratch.path().join("source.tar");
         git(&["archive", "--output", &source.to_string_lossy(), commit.trim()])?;
-        std::fs::create_dir(tree).context("making a directory for the revision")?;
+        fs_err::create_dir(tree)?;
         command::output(command::command("tar", ["--touch", "-xf"]).arg(&source).current_dir(tree))?;
         // The first releases have no proxy.
         let programs = PROGRAMS.iter().filter(|name| tree.join("crates").join(name).exists());

@@ -4,7 +4,6 @@
 //! The manifests of the end-to-end tests supply Patroni's configuration. Every Python wheel must be pinned by
 //! version and hash in `rig/images/patroni.txt`.
 
-use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
@@ -47,7 +46,6 @@ pub(crate) fn ensure(cache: &Cache) -> Result<PathBuf> {
         // The hook contains a temporary path and is therefore left out of the cache key.
         let hook = format!("--customize-hook=copy-in {} /opt", environment.display());
         let at = arguments.len() - finishing_hooks().len();
-        let mut arguments = arguments.clone();
         arguments.insert(at, hook);
         let layer = scratch.path().join("root.tar");
         postgres.bootstrap(&arguments, &layer)?;
@@ -69,13 +67,13 @@ fn install(environment: &Path) -> Result<()> {
     let library = environment.join(format!("lib/python{PYTHON}/site-packages"));
     let programs = environment.join("bin");
     for directory in [&library, &programs] {
-        fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs_err::create_dir_all(directory)?;
     }
     symlink(format!("/usr/bin/python{PYTHON}"), programs.join("python3")).context("linking Python")?;
     let about = format!("home = /usr/bin\ninclude-system-site-packages = false\nversion = {PYTHON}\n");
-    fs::write(environment.join("pyvenv.cfg"), about).context("writing pyvenv.cfg")?;
+    fs_err::write(environment.join("pyvenv.cfg"), about)?;
     let requirements = environment.join("requirements.txt");
-    fs::write(&requirements, REQUIREMENTS).context("writing the list of wheels")?;
+    fs_err::write(&requirements, REQUIREMENTS)?;
 
     wheels::install("fetch Patroni", &requirements, &library)
 }

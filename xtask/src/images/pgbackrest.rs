@@ -9,12 +9,12 @@
 
 mod trial;
 
-use std::fs;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
+use fs_err::copy;
 use serde::{Deserialize, Serialize};
 
 use super::Architecture;
@@ -59,8 +59,7 @@ pub(crate) fn ensure(cache: &Cache, architecture: Architecture) -> Result<Pgback
         .with(HOME)
         .with(format!("{OLDEST:?}"));
     let root = cache.ensure("images", PROGRAM, &key, "", |root| build_bundle(cache, architecture, root))?;
-    let list = root.join("packages.json");
-    let list = fs::read(&list).with_context(|| format!("reading {}", list.display()))?;
+    let list = fs_err::read(root.join("packages.json"))?;
     let packages = serde_json::from_slice(&list).context("reading a list of packages")?;
     Ok(PgbackrestBundle { root, packages })
 }
@@ -100,19 +99,16 @@ fn add_directory(directory: &Path, name: &str, layer: &mut LayerWriter) -> Resul
             add_directory(&path, &name, layer)?;
             continue;
         }
-        let metadata = fs::metadata(&path).with_context(|| format!("looking at {}", path.display()))?;
-        let mode = if metadata.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 };
-        let contents = fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
-        layer.file(&name, mode, &contents)?;
+        let mode = if fs_err::metadata(&path)?.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 };
+        layer.file(&name, mode, &fs_err::read(&path)?)?;
     }
     Ok(())
 }
 
 /// The entries of a directory, in the same order on every machine.
 fn entries(directory: &Path) -> Result<Vec<PathBuf>> {
-    let listing = || format!("listing {}", directory.display());
-    let entries = fs::read_dir(directory).with_context(listing)?.map(|entry| Ok(entry?.path()));
-    let mut entries = entries.collect::<std::io::Result<Vec<_>>>().with_context(listing)?;
+    let entries = fs_err::read_dir(directory)?.map(|entry| Ok(entry?.path()));
+    let mut entries = entries.collect::<std::io::Result<Vec<_>>>()?;
     entries.sort();
     Ok(entries)
 }
@@ -124,12 +120,12 @@ fn build_bundle(cache: &Cache, architecture: Architecture, root: &Path) -> Resul
     packages::extract(cache, SUITE, architecture.name(), &[PROGRAM, AUTHORITIES, "base-files"], &suite)?;
 
     let program = root.join("program");
-    fs::create_dir_all(&program).with_context(|| format!("creating {}", program.display()))?;
+    fs_err::create_dir_all(&program)?;
     let libraries = suite.join("usr/lib").join(architecture.triplet());
     let start = vec![suite.join("usr/bin").join(PROGRAM), libraries.join(architecture.loader())];
     let needed = with_dependencies(&patchelf, &libraries, start)?;
     for file in &needed {
-        copy(file, &program.join(file.file_name().unwrap_or_default()))?;
+        copy(file, program.join(file.file_name().unwrap_or_default()))?;
     }
     write_authorities(&suite, &program.join("ca-certificates.crt"))?;
     let mut patch = command::command(&patchelf, ["--force-rpath", "--set-rpath", HOME]);
@@ -151,22 +147,17 @@ fn build_bundle(cache: &Cache, architecture: Architecture, root: &Path) -> Resul
     }
     for package in &used {
         let texts = root.join("doc").join(&package.name);
-        fs::create_dir_all(&texts).with_context(|| format!("creating {}", texts.display()))?;
-        copy(&suite.join("usr/share/doc").join(&package.name).join("copyright"), &texts.join("copyright"))?;
+        fs_err::create_dir_all(&texts)?;
+        copy(suite.join("usr/share/doc").join(&package.name).join("copyright"), texts.join("copyright"))?;
     }
     // The `copyright` files refer to the license texts in `common-licenses`, so copy those texts too.
     let licenses = root.join("licenses");
-    fs::create_dir_all(&licenses).with_context(|| format!("creating {}", licenses.display()))?;
+    fs_err::create_dir_all(&licenses)?;
     for license in entries(&suite.join("usr/share/common-licenses"))? {
-        copy(&license, &licenses.join(license.file_name().unwrap_or_default()))?;
+        copy(&license, licenses.join(license.file_name().unwrap_or_default()))?;
     }
     let list = serde_json::to_vec(&used).context("writing a list of packages")?;
-    fs::write(root.join("packages.json"), list).context("writing a list of packages")
-}
-
-/// Copies a file, following symbolic links.
-fn copy(from: &Path, to: &Path) -> Result<()> {
-    fs::copy(from, to).map(drop).with_context(|| format!("copying {}", from.display()))
+    Ok(fs_err::write(root.join("packages.json"), list)?)
 }
 
 /// Adds the shared libraries that `files` load, directly or indirectly. Runs none of them, because they may
@@ -189,10 +180,10 @@ fn with_dependencies(patchelf: &Path, libraries: &Path, mut files: Vec<PathBuf>)
 fn write_authorities(suite: &Path, to: &Path) -> Result<()> {
     let mut all = String::new();
     for file in entries(&suite.join("usr/share/ca-certificates/mozilla"))? {
-        all += &fs::read_to_string(&file).with_context(|| format!("reading {}", file.display()))?;
+        all += &fs_err::read_to_string(&file)?;
     }
     ensure!(all.contains("BEGIN CERTIFICATE"), "{AUTHORITIES} has no certificates");
-    fs::write(to, all).context("writing certificates")
+    Ok(fs_err::write(to, all)?)
 }
 
 /// Returns the version of pgBackRest, unless it is too old.
@@ -211,8 +202,8 @@ fn check_version(packages: &[Package]) -> Result<&str> {
 /// Returns the packages that provide `files`, plus the package with the CA certificates.
 fn used_packages(suite: &Path, files: &[PathBuf]) -> Result<Vec<Package>> {
     let within = |file: &PathBuf| {
-        let file = fs::canonicalize(file).with_context(|| format!("looking for {}", file.display()))?;
-        let root = fs::canonicalize(suite).context("looking for the packages")?;
+        let file = fs_err::canonicalize(file)?;
+        let root = fs_err::canonicalize(suite)?;
         Ok(format!("./{}", file.strip_prefix(&root).context("a file of no package")?.display()))
     };
     let files = files.iter().map(within).collect::<Result<Vec<String>>>()?;
@@ -241,6 +232,8 @@ fn used_packages(suite: &Path, files: &[PathBuf]) -> Result<Vec<Package>> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     #[test]

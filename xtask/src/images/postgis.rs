@@ -20,7 +20,7 @@ pub(super) fn ensure(cache: &Cache) -> Result<[(String, PathBuf); 2]> {
     let archive = cache.ensure("images", "postgis", &key, ".tar", |path| {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for a layer")?;
         let (file, layer) = (scratch.path().join("collect"), scratch.path().join("layer.tar"));
-        std::fs::write(&file, script).context("writing a script")?;
+        fs_err::write(&file, script)?;
         let mut arguments = postgres.arguments(&packages);
         arguments.push(format!("--customize-hook=chroot \"$1\" sh < '{}'", file.display()));
         arguments.push(format!("--customize-hook=tar -C \"$1\"/out -cf '{}' .", layer.display()));

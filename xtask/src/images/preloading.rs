@@ -13,7 +13,7 @@ use crate::command;
 /// Returns the image archive. `code` is the library's C source.
 pub(super) fn ensure(cache: &Cache, name: &str, reference: &str, code: &str) -> Result<PathBuf> {
     let postgres = debian::of_major(debian::DEFAULT_MAJOR)?;
-    let (arguments, config) = (postgres.arguments(&[]), postgres.config());
+    let (mut arguments, config) = (postgres.arguments(&[]), postgres.config());
     let key = Key::new("preloading 1")
         .with(arguments.join("\n"))
         .with(reference)
@@ -23,11 +23,10 @@ pub(super) fn ensure(cache: &Cache, name: &str, reference: &str, code: &str) -> 
         let scratch =
             tempfile::tempdir_in(cache.root()).context("making a directory for a root file system")?;
         let (source, library) = (scratch.path().join("preloaded.c"), scratch.path().join("preloaded.so"));
-        std::fs::write(&source, code).context("writing a library")?;
+        fs_err::write(&source, code)?;
         let mut compile = Command::new("gcc");
         compile.args(["-shared", "-fPIC", "-O2", "-s", "-o"]).arg(&library).arg(&source);
         command::output(&mut compile)?;
-        let mut arguments = arguments.clone();
         arguments.push(format!("--customize-hook=copy-in {} /usr/lib", library.display()));
         arguments.push("--customize-hook=echo /usr/lib/preloaded.so > \"$1\"/etc/ld.so.preload".to_owned());
         let layer = scratch.path().join("root.tar");

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use super::archive::{self, Config};
 use super::{Architecture, pgbackrest, sbom};
@@ -73,7 +73,7 @@ fn programs_for(architecture: Architecture, profile: &str, more: &[&str]) -> Res
     let directory = build_static(architecture, profile, &programs)?;
     for program in programs {
         let path = directory.join(program);
-        let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+        let bytes = fs_err::read(&path)?;
         ensure!(
             !has_switches(&bytes),
             "{} can switch rules off: a package built with it enables the feature switchable-rules of ha or session",
@@ -107,17 +107,11 @@ impl Product {
         }
         let pgbackrest = self.has_pgbackrest.then(|| pgbackrest::ensure(cache, architecture)).transpose()?;
         let packages = pgbackrest.as_ref().map_or_default(pgbackrest::PgbackrestBundle::packages);
-        let bill = sbom::with_packages(
-            &sbom::document(self.file, architecture, &programs, &all_programs())?,
-            architecture,
-            packages,
-        )?;
+        let bill = sbom::document(self.file, architecture, &programs, &all_programs(), packages)?;
         // The bill of materials contains the hashes of the programs and packages. So any change to a program
         // or package changes the cache key.
         let key = Key::new("product 3").with(self.reference).with(config.fingerprint()).with(&bill);
-        cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| {
-            std::fs::write(path, &bill).with_context(|| format!("writing {}", path.display()))
-        })?;
+        cache.ensure("images", self.file, &key, sbom::SUFFIX, |path| Ok(fs_err::write(path, &bill)?))?;
         cache.ensure("images", self.file, &key, ".tar", |path| {
             archive::write_with_layer(cache, self.reference, architecture, &config, path, |tar| {
                 for directory in
@@ -157,7 +151,7 @@ pub(crate) fn build_static(architecture: Architecture, profile: &str, programs: 
     let directory = checkout::target_directory()?.join(architecture.rust_target()).join(directory);
     for program in programs {
         let path = directory.join(program);
-        let bytes = std::fs::read(&path).with_context(|| format!("reading {}", path.display()))?;
+        let bytes = fs_err::read(&path)?;
         ensure!(!is_dynamic(&bytes), "{} needs a loader, and some images have none", path.display());
     }
     Ok(directory)

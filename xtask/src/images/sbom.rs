@@ -33,13 +33,14 @@ struct DependencyTree {
     dependencies: BTreeMap<Crate, BTreeSet<Crate>>,
 }
 
-/// Returns the bill of materials of an image that contains `programs`. `all` names every package that cargo
-/// built in the same run, because those packages together determine the features of shared dependencies.
+/// Returns the bill of materials of an image that contains `programs` and Debian's `packages`. `all` names
+/// every package that cargo built in the same run, because together they determine the features of dependencies.
 pub(super) fn document(
     image: &str,
     architecture: Architecture,
     programs: &[ShippedProgram<'_>],
     all: &[&str],
+    packages: &[Package],
 ) -> Result<String> {
     let mut cargo = checkout::cargo([
         "tree",
@@ -52,7 +53,7 @@ pub(super) fn document(
         .args(["--prefix=depth", "--format=|{p}|{l}"])
         .args(all.iter().flat_map(|name| ["--package", *name]));
     let tree = DependencyTree::read(&command::output(&mut cargo)?)?;
-    let lock = std::fs::read_to_string(checkout::root().join("Cargo.lock")).context("reading Cargo.lock")?;
+    let lock = fs_err::read_to_string(checkout::root().join("Cargo.lock"))?;
     let checksums = checksums(&lock);
     let rustc = command::output(&mut command::command("rustc", ["--version"]))?;
     let rust = rustc.split_whitespace().nth(1).context("rustc names no version")?;
@@ -85,28 +86,12 @@ pub(super) fn document(
     let top = used.iter().filter(|(name, _)| programs.iter().any(|program| program.name == name));
     let mut top: Vec<String> = top.map(|package| reference(package, &checksums)).collect();
     top.push("rust".to_owned());
-    let mut dependencies = vec![json!({"ref": "image", "dependsOn": top})];
-    dependencies.extend(used.iter().map(|package| {
+    let of_crates = used.iter().map(|package| {
         let below = tree.dependencies.get(package).into_iter().flatten();
         let below: Vec<String> = below.map(|package| reference(package, &checksums)).collect();
         json!({"ref": reference(package, &checksums), "dependsOn": below})
-    }));
-    let document = json!({
-        "bomFormat": "CycloneDX", "specVersion": CYCLONEDX_VERSION, "version": 1,
-        "metadata": {"component": {"type": "container", "bom-ref": "image", "name": image,
-                                   "version": env!("CARGO_PKG_VERSION")}},
-        "components": components,
-        "dependencies": dependencies,
     });
-    Ok(document.to_string())
-}
-
-pub(super) fn with_packages(
-    document: &str,
-    architecture: Architecture,
-    packages: &[Package],
-) -> Result<String> {
-    let mut document: Value = serde_json::from_str(document).context("reading a bill of materials")?;
+    let mut dependencies: Vec<Value> = of_crates.collect();
     for package in packages {
         let encode = |text: &str| text.replace('+', "%2B").replace(':', "%3A").replace('~', "%7E");
         let purl = format!(
@@ -115,18 +100,21 @@ pub(super) fn with_packages(
             encode(&package.version),
             architecture.name()
         );
-        let component = json!({
+        components.push(json!({
             "type": "library", "bom-ref": purl, "name": package.name, "version": package.version, "purl": purl,
             "hashes": [{"alg": "SHA-256", "content": package.sha256}],
-        });
-        let lists = ["/components", "/dependencies/0/dependsOn", "/dependencies"];
-        for (list, entry) in
-            lists.into_iter().zip([component, json!(purl), json!({"ref": purl, "dependsOn": []})])
-        {
-            let list = document.pointer_mut(list).and_then(Value::as_array_mut);
-            list.context("a bill of materials without its lists")?.push(entry);
-        }
+        }));
+        dependencies.push(json!({"ref": purl, "dependsOn": []}));
+        top.push(purl);
     }
+    dependencies.insert(0, json!({"ref": "image", "dependsOn": top}));
+    let document = json!({
+        "bomFormat": "CycloneDX", "specVersion": CYCLONEDX_VERSION, "version": 1,
+        "metadata": {"component": {"type": "container", "bom-ref": "image", "name": image,
+                                   "version": env!("CARGO_PKG_VERSION")}},
+        "components": components,
+        "dependencies": dependencies,
+    });
     Ok(document.to_string())
 }
 
@@ -195,10 +183,11 @@ fn checksums(lock: &str) -> BTreeMap<Crate, String> {
 mod tests {
     use super::*;
 
-    fn of(programs: &[&str], all: &[&str]) -> Value {
+    fn of(programs: &[&str], all: &[&str], packages: &[Package]) -> Value {
         let programs: Vec<ShippedProgram<'_>> =
             programs.iter().map(|name| ShippedProgram { name, sha256: "5".repeat(64) }).collect();
-        serde_json::from_str(&document("test", Architecture::HOST, &programs, all).unwrap()).unwrap()
+        serde_json::from_str(&document("test", Architecture::HOST, &programs, all, packages).unwrap())
+            .unwrap()
     }
 
     fn names(document: &Value) -> BTreeSet<&str> {
@@ -215,9 +204,7 @@ mod tests {
             [("libssl3t64", "3.6.5-1"), ("zlib1g", "1:1.3.dfsg+really1.3.2-4")].map(|(name, version)| {
                 Package { name: name.to_owned(), version: version.to_owned(), sha256: "7".repeat(64) }
             });
-        let document =
-            with_packages(&of(&programs, &programs).to_string(), Architecture::HOST, &packages).unwrap();
-        let document: Value = serde_json::from_str(&document).unwrap();
+        let document = of(&programs, &programs, &packages);
         assert!(names(&document).contains("zlib1g"));
         assert_eq!((&document["bomFormat"], &document["specVersion"]), (&json!("CycloneDX"), &json!("1.6")));
         assert!(document["version"].as_u64() >= Some(1));
@@ -250,7 +237,7 @@ mod tests {
 
     #[test]
     fn crates_have_the_versions_of_the_lock_file_and_those_of_tests_are_missing() {
-        let document = of(&["matriarch-agent"], &["matriarch-agent"]);
+        let document = of(&["matriarch-agent"], &["matriarch-agent"], &[]);
         let lock = std::fs::read_to_string(checkout::root().join("Cargo.lock")).unwrap();
         for name in ["tokio", "rustls", "kube"] {
             let components = document["components"].as_array().unwrap();
@@ -277,7 +264,7 @@ mod tests {
 
     #[test]
     fn a_program_built_beside_others_brings_its_own_crates_alone() {
-        let document = of(&["matriarch-elector"], &["matriarch-agent", "matriarch-elector"]);
+        let document = of(&["matriarch-elector"], &["matriarch-agent", "matriarch-elector"], &[]);
         let names = names(&document);
         assert!(names.contains("matriarch-elector") && names.contains("matriarch-ha"));
         assert!(!names.contains("matriarch-agent") && !names.contains("matriarch-postgres"));

@@ -42,9 +42,9 @@ pub(super) fn azure(cache: &Cache) -> Result<(String, PathBuf)> {
     let archive = cache.ensure("images", "azure", &key, ".tar", |path| {
         let scratch = tempfile::tempdir_in(cache.root()).context("making a directory for a layer")?;
         let (home, layer) = (scratch.path().join("azurite"), scratch.path().join("root.tar"));
-        std::fs::create_dir(&home).context("making a directory for Azurite")?;
+        fs_err::create_dir(&home)?;
         for (name, text) in FILES {
-            std::fs::write(home.join(name), text).with_context(|| format!("writing {name}"))?;
+            fs_err::write(home.join(name), text)?;
         }
         packages::provide("npm", "npm")?;
         let mut install = Command::new("npm");

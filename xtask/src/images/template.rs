@@ -8,14 +8,14 @@
 use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 
 use crate::cache::{Cache, Key};
-use crate::command;
+use crate::command::{self, Server};
 use crate::golang::RigPrograms;
 
 /// How long containerd may take to start or to stop.
@@ -28,7 +28,7 @@ pub(crate) fn ensure(cache: &Cache, programs: &RigPrograms, archives: &[PathBuf]
         key = key.with(archive.to_string_lossy().as_bytes());
     }
     cache.ensure("template", "containerd", &key, "", |directory| {
-        fs::create_dir_all(directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs_err::create_dir_all(directory)?;
         let server = Containerd::start(cache, programs, directory)?;
         for archive in archives {
             let mut import = Command::new(programs.for_nodes()?.containerd.join("ctr"));
@@ -50,34 +50,30 @@ pub(crate) fn copy(template: &Path, node: &Path) -> Result<()> {
     crate::cache::remove(&partial)?;
     crate::cache::remove(node)?;
     copy_below(template, &partial)?;
-    fs::rename(&partial, node).with_context(|| format!("naming {}", node.display()))
+    Ok(fs_err::rename(&partial, node)?)
 }
 
 fn copy_below(from: &Path, to: &Path) -> Result<()> {
-    fs::create_dir(to).with_context(|| format!("creating {}", to.display()))?;
-    for entry in fs::read_dir(from).with_context(|| format!("listing {}", from.display()))? {
-        let entry = entry.with_context(|| format!("listing {}", from.display()))?;
+    fs_err::create_dir(to)?;
+    for entry in fs_err::read_dir(from)? {
+        let entry = entry?;
         let (source, target) = (entry.path(), to.join(entry.file_name()));
-        let kind = entry.file_type().with_context(|| format!("looking at {}", source.display()))?;
-        let done = if !kind.is_dir() {
-            if from.ends_with("blobs/sha256") {
-                fs::hard_link(&source, &target)
-            } else {
-                fs::copy(&source, &target).map(drop)
-            }
-        } else if from.ends_with("snapshots") {
-            std::os::unix::fs::symlink(&source, &target)
-        } else {
+        let is_directory = entry.file_type()?.is_dir();
+        if is_directory && from.ends_with("snapshots") {
+            fs_err::os::unix::fs::symlink(source, target)?;
+        } else if is_directory {
             copy_below(&source, &target)?;
-            Ok(())
-        };
-        done.with_context(|| format!("copying {}", source.display()))?;
+        } else if from.ends_with("blobs/sha256") {
+            fs_err::hard_link(source, target)?;
+        } else {
+            fs_err::copy(source, target)?;
+        }
     }
     Ok(())
 }
 
 struct Containerd {
-    child: Child,
+    child: Server,
     socket: PathBuf,
     _scratch: tempfile::TempDir,
 }
@@ -93,7 +89,7 @@ impl Containerd {
             scratch.path().join("state").display(),
             socket.display()
         );
-        fs::write(&config, text).context("writing containerd's configuration")?;
+        fs_err::write(&config, text)?;
         let log = fs::File::create(scratch.path().join("log")).context("making a log")?;
         // In a separate mount namespace, all of containerd's mounts disappear when it exits.
         let child = command::command("unshare", ["--mount", "--kill-child=KILL", "--fork", "--"])
@@ -105,10 +101,10 @@ impl Containerd {
             .stdout(log)
             .spawn()
             .context("starting containerd")?;
-        let mut server = Self { child, socket, _scratch: scratch };
+        let mut server = Self { child: Server(child), socket, _scratch: scratch };
         let started = Instant::now();
         while UnixStream::connect(&server.socket).is_err() {
-            let ended = server.child.try_wait().context("watching containerd")?.is_some();
+            let ended = server.child.0.try_wait().context("watching containerd")?.is_some();
             if ended || started.elapsed() > TIMEOUT {
                 let log = fs::read_to_string(server.socket.with_file_name("log")).unwrap_or_default();
                 bail!("containerd does not start:\n  {}", command::last_lines(&log, 25));
@@ -121,7 +117,7 @@ impl Containerd {
     /// Stops containerd cleanly, so that its databases are consistent. `self.child` is `unshare`, and
     /// containerd is its child.
     fn stop(mut self) -> Result<()> {
-        let children = format!("/proc/{0}/task/{0}/children", self.child.id());
+        let children = format!("/proc/{0}/task/{0}/children", self.child.0.id());
         let children = fs::read_to_string(children).unwrap_or_default();
         for pid in
             children.split_whitespace().filter_map(|pid| rustix::process::Pid::from_raw(pid.parse().ok()?))
@@ -129,14 +125,7 @@ impl Containerd {
             rustix::process::kill_process(pid, rustix::process::Signal::TERM).context("ending containerd")?;
         }
         command::wait_until(TIMEOUT, Duration::from_millis(20), "containerd does not end", || {
-            Ok(self.child.try_wait().context("waiting for containerd")?.is_some())
+            Ok(self.child.0.try_wait().context("waiting for containerd")?.is_some())
         })
-    }
-}
-
-impl Drop for Containerd {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

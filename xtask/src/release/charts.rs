@@ -1,6 +1,5 @@
 //! Packages and pushes the charts, and renders them as one manifest for people without Helm.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -24,10 +23,10 @@ pub(super) fn package(helm: &Path, registry: &Registry, out: &Path) -> Result<Ch
     let mut copy = command::command("cp", ["--recursive"]);
     command::output(copy.arg(checkout::root().join("charts/.")).arg(scratch.path()))?;
     let values = scratch.path().join("matriarch-operator/values.yaml");
-    let text = fs::read_to_string(&values).context("reading the chart's values")?;
+    let text = fs_err::read_to_string(&values)?;
     ensure!(text.contains(REPOSITORY_LINE), "the chart's values lack the line {REPOSITORY_LINE:?}");
     let published = format!("\n  repository: {}\n", registry.image());
-    fs::write(values, text.replace(REPOSITORY_LINE, &published)).context("writing the chart's values")?;
+    fs_err::write(values, text.replace(REPOSITORY_LINE, &published))?;
     for chart in CHARTS {
         command::output(
             Command::new(helm).arg("package").arg(scratch.path().join(chart)).arg("--destination").arg(out),
@@ -46,7 +45,7 @@ pub(super) fn write_manifest(helm: &Path, chart: &Path, digest: &str, out: &Path
          apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {NAMESPACE}\n{objects}"
     );
     let path = out.join("install.yaml");
-    fs::write(&path, text).with_context(|| format!("writing {}", path.display()))?;
+    fs_err::write(&path, text)?;
     Ok(path)
 }
 

@@ -5,7 +5,7 @@
 
 use std::process::ExitCode;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Result, ensure};
 
 use crate::{checkout, command};
 
@@ -27,8 +27,7 @@ enum Freshness {
 
 /// Fails if an image is outdated, and exits with [`EXIT_UNKNOWN`] if one could not be checked.
 pub(super) fn check() -> Result<ExitCode> {
-    let values = std::fs::read_to_string(checkout::root().join(VALUES))
-        .with_context(|| format!("reading {VALUES}"))?;
+    let values = fs_err::read_to_string(checkout::root().join(VALUES))?;
     let images = images(&values);
     ensure!(!images.is_empty(), "there are no postgresImages in {VALUES}");
     let fetch = ["--fail", "--silent", "--show-error", "--location", "--max-time", "30", VERSION_LIST_URL];

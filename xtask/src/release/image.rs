@@ -81,9 +81,7 @@ fn says_absent(error: &str) -> bool {
 
 /// The commit of the checkout, unless a file differs from it.
 pub(super) fn clean_commit() -> Option<String> {
-    let git = |arguments: &[&str]| {
-        command::output(command::command("git", arguments).current_dir(checkout::root()))
-    };
+    let git = |arguments: &[&str]| checkout::git(&checkout::root(), arguments);
     let is_clean =
         git(&["status", "--porcelain", "--", ".", ":!*.md", ":!tests/ledger.tsv"]).ok()?.is_empty();
     git(&["rev-parse", "HEAD"]).ok().filter(|_| is_clean).map(|commit| commit.trim().to_owned())
@@ -125,10 +123,8 @@ impl Image {
         let index = index.to_string();
         let digest = digest_of(&index);
         let entry = json!({"mediaType": INDEX, "digest": digest, "size": index.len()});
-        fs::write(directory.join("blobs").join(digest.replace(':', "/")), index)
-            .context("writing the index")?;
-        fs::write(entries, json!({"schemaVersion": 2, "manifests": [entry]}).to_string())
-            .context("naming the index")?;
+        fs_err::write(directory.join("blobs").join(digest.replace(':', "/")), index)?;
+        fs_err::write(entries, json!({"schemaVersion": 2, "manifests": [entry]}).to_string())?;
         Ok(Self { layout, digest })
     }
 

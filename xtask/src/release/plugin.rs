@@ -59,8 +59,7 @@ pub(super) fn pack(programs: &[Program], download: Option<&str>, out: &Path) -> 
     });
     // krew wants the file to have the plugin's name.
     let path = out.join("matriarch.yaml");
-    fs::write(&path, serde_yaml::to_string(&manifest)?)
-        .with_context(|| format!("writing {}", path.display()))?;
+    fs_err::write(&path, serde_yaml::to_string(&manifest)?)?;
     files.push(path);
     Ok(files)
 }

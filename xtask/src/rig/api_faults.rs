@@ -14,6 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use clap::ValueEnum as _;
 use rustix::process::Signal;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
@@ -52,12 +53,8 @@ pub(crate) enum ApiFault {
 pub(crate) fn inject(layout: &RigLayout, fault: ApiFault) -> Result<()> {
     clear(layout)?;
     let own = checkout::own_program()?.to_string_lossy().into_owned();
-    let fault = match fault {
-        ApiFault::Slow => "slow",
-        ApiFault::Slower => "slower",
-        ApiFault::Failing => "failing",
-    };
-    let command = [own.as_str(), "rig", "answer", fault].map(str::to_owned).to_vec();
+    let fault = fault.to_possible_value().context("a fault without a name")?;
+    let command = [own.as_str(), "rig", "answer", fault.get_name()].map(str::to_owned).to_vec();
     Service { name: NAME, netns: Some(&control_netns()), command }.ensure(layout)?;
     wait_until(TIMEOUT, POLL_INTERVAL, "the relay does not listen", || {
         Ok(inside(&["ss", "-Hltn", &format!("sport = :{PORT}")])?.contains("LISTEN"))

@@ -4,7 +4,6 @@
 //! When this process is killed, the kernel kills every other process of the node.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -25,16 +24,12 @@ const SOCKET: &str = "/run/containerd/containerd.sock";
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(60);
 const RESTART_DELAY: Duration = Duration::from_secs(1);
 
-pub(crate) fn run(
-    layout: &RigLayout,
-    node: RigNode,
-    kube: &Path,
-    containerd: &Path,
-) -> Result<std::convert::Infallible> {
+pub(crate) fn run(layout: &RigLayout, node: RigNode) -> Result<std::convert::Infallible> {
     ensure!(std::process::id() == 1, "only the first process of a node boots it");
     // `join` writes the PID to `cgroup.procs`, where 0 means the calling process, in any PID namespace.
     cgroup::join(&host_cgroup(), 0)?;
     let setup = layout.setup()?.context("the rig has no setup")?;
+    let (kube, containerd) = (&setup.programs.kube, &setup.programs.for_nodes()?.containerd);
     mount_file_systems(layout, node)?;
     if setup.stand_in == Some(StandIn::Talos) {
         rustix::mount::mount_remount("/var/lib/kubelet", MountFlags::BIND | MountFlags::NOEXEC, "")
@@ -124,11 +119,11 @@ fn mount_file_systems(layout: &RigLayout, node: RigNode) -> Result<()> {
         ("log/pods", "/var/log/pods"),
         ("log/containers", "/var/log/containers"),
     ] {
-        fs::create_dir_all(seen).with_context(|| format!("creating {seen}"))?;
+        fs_err::create_dir_all(seen)?;
         rustix::mount::mount_bind(home.join(kept), seen).with_context(|| format!("mounting {seen}"))?;
     }
     for directory in ["/run/containerd", "/run/netns", "/run/lock"] {
-        fs::create_dir_all(directory).with_context(|| format!("creating {directory}"))?;
+        fs_err::create_dir_all(directory)?;
     }
     // Make the mounts shared, because containers must see what the kubelet mounts. No mount propagates to the
     // host, because `PRIVATE` above has disconnected this namespace from the host's mounts.
@@ -137,8 +132,8 @@ fn mount_file_systems(layout: &RigLayout, node: RigNode) -> Result<()> {
 
 /// Mounts the volumes of the storage class `sized` again, which the provisioner has made.
 fn mount_disks() -> Result<()> {
-    for entry in fs::read_dir(VOLUMES_IN_NODE).context("listing the volumes")? {
-        let image = entry.context("listing the volumes")?.path();
+    for entry in fs_err::read_dir(VOLUMES_IN_NODE)? {
+        let image = entry?.path();
         if image.extension().is_some_and(|extension| extension == "xfs") {
             command::output(
                 command::command("mount", ["-o", "loop"]).arg(&image).arg(image.with_extension("")),

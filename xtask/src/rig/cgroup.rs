@@ -4,12 +4,13 @@
 //! nodes shared one group, their kubelets would kill each other's pods as orphans.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
 use super::layout::{EVERY_RIG, cgroup_prefix};
 use super::process::ProcessIdentity;
+use crate::files;
 
 enum CgroupMounts {
     /// cgroup v1: one tree per controller, and possibly a v2 tree without controllers.
@@ -55,13 +56,13 @@ fn every_tree() -> Vec<PathBuf> {
 pub(crate) fn create(name: &str) -> Result<()> {
     for tree in trees() {
         let group = tree.join(name);
-        fs::create_dir_all(&group).with_context(|| format!("creating {}", group.display()))?;
+        fs_err::create_dir_all(&group)?;
         // A new cpuset group accepts no process until it has CPUs and memory nodes.
         for file in ["cpuset.cpus", "cpuset.mems"] {
             if let Ok(all) = fs::read(tree.join(file))
                 && tree.ends_with("cpuset")
             {
-                fs::write(group.join(file), all).with_context(|| format!("writing {file} of {name}"))?;
+                fs_err::write(group.join(file), all)?;
             }
         }
     }
@@ -92,15 +93,11 @@ pub(crate) fn join(name: &str, pid: i32) -> Result<()> {
 /// [`cgroup_prefix`].
 pub(crate) fn processes(name: &str) -> Vec<ProcessIdentity> {
     let mut found = Vec::new();
-    for root in roots(name) {
-        walk(&root, &mut |group| {
-            let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
-            // A process outside our PID namespace is listed with PID 0. It cannot belong to the rig.
-            found.extend(
-                text.split_whitespace()
-                    .filter_map(|pid| ProcessIdentity::of(pid.parse().ok().filter(|pid| *pid > 0)?)),
-            );
-        });
+    for group in groups(name) {
+        let text = fs::read_to_string(group.join("cgroup.procs")).unwrap_or_default();
+        // A process outside our PID namespace is listed with PID 0. It cannot belong to the rig.
+        let pids = text.split_whitespace().filter_map(|pid| pid.parse::<i32>().ok()).filter(|pid| *pid > 0);
+        found.extend(pids.filter_map(ProcessIdentity::of));
     }
     found.sort();
     found.dedup();
@@ -116,17 +113,15 @@ pub(crate) fn freeze(name: &str, frozen: bool) -> Result<()> {
         }
         CgroupMounts::V2(tree) => (tree.join(name).join("cgroup.freeze"), if frozen { "1" } else { "0" }),
     };
-    fs::write(&path, word).with_context(|| format!("writing {}", path.display()))
+    Ok(fs_err::write(&path, word)?)
 }
 
 /// Thaws the group `name` and all groups below it, or all groups of this rig if `name` is [`cgroup_prefix`].
 /// Call this before killing processes, because a frozen process cannot be killed in cgroup v1.
 pub(crate) fn thaw_all(name: &str) {
-    for root in roots(name) {
-        walk(&root, &mut |group| {
-            let _ = fs::write(group.join("freezer.state"), "THAWED");
-            let _ = fs::write(group.join("cgroup.freeze"), "0");
-        });
+    for group in groups(name) {
+        let _ = fs::write(group.join("freezer.state"), "THAWED");
+        let _ = fs::write(group.join("cgroup.freeze"), "0");
     }
 }
 
@@ -138,11 +133,8 @@ pub(super) fn limit_writes(name: &str, device: u64, bytes_per_second: Option<u64
         (CgroupMounts::V2(_), None) => ("io.max", "wbps=max".to_owned()),
     };
     let line = format!("{}:{} {limit}", rustix::fs::major(device), rustix::fs::minor(device));
-    let mut is_set = false;
-    for root in roots(name) {
-        walk(&root, &mut |group| is_set |= fs::write(group.join(file), &line).is_ok());
-    }
-    ensure!(is_set, "no control group of {name} accepts {line:?} in {file}");
+    let accepting = groups(name).iter().filter(|group| fs::write(group.join(file), &line).is_ok()).count();
+    ensure!(accepting > 0, "no control group of {name} accepts {line:?} in {file}");
     Ok(())
 }
 
@@ -156,46 +148,35 @@ pub(crate) fn frozen(name: &str) -> bool {
 /// Removes the group `name` and its subgroups, or all groups of this rig if `name` is [`cgroup_prefix`].
 /// Returns the groups that remain because they are still in use.
 pub(crate) fn remove(name: &str) -> Vec<PathBuf> {
-    let mut left = Vec::new();
-    for root in roots(name) {
-        walk(&root, &mut |group| {
-            if fs::remove_dir(group).is_err() && group.exists() {
-                left.push(group.to_owned());
-            }
-        });
-    }
-    left
+    groups(name).into_iter().filter(|group| fs::remove_dir(group).is_err() && group.exists()).collect()
 }
 
 /// Whether any rig on this machine, this one included, has a control group.
 pub(crate) fn of_any_rig() -> bool {
-    every_tree().iter().any(|tree| {
-        let mut entries = fs::read_dir(tree).into_iter().flatten().filter_map(Result::ok);
-        entries.any(|entry| entry.file_name().to_string_lossy().starts_with(EVERY_RIG))
-    })
+    every_tree().iter().flat_map(|tree| files::names(tree, "")).any(|name| name.starts_with(EVERY_RIG))
 }
 
-/// Returns the group `name` in every tree. If `name` is [`cgroup_prefix`], returns all groups of this rig.
-fn roots(name: &str) -> Vec<PathBuf> {
+/// Returns the group `name` and its subgroups in every tree, children before their parent. If `name` is
+/// [`cgroup_prefix`], returns all groups of this rig.
+fn groups(name: &str) -> Vec<PathBuf> {
     debug_assert!(name.starts_with(&cgroup_prefix()), "only our own control groups are ever touched");
     let all = name == cgroup_prefix();
     let wanted = |found: &str| found == name || (all && found.starts_with(name));
     let mut found = Vec::new();
     for tree in every_tree() {
-        let entries = fs::read_dir(&tree).into_iter().flatten().filter_map(Result::ok);
-        found.extend(
-            entries.filter(|entry| wanted(&entry.file_name().to_string_lossy())).map(|entry| entry.path()),
-        );
+        for root in files::names(&tree, "").iter().filter(|root| wanted(root)) {
+            walk(tree.join(root), &mut found);
+        }
     }
     found
 }
 
-/// Visits a directory tree, children before their parent.
-fn walk(directory: &Path, visit: &mut impl FnMut(&Path)) {
-    for entry in fs::read_dir(directory).into_iter().flatten().filter_map(Result::ok) {
+/// Adds a directory tree to `found`, children before their parent.
+fn walk(directory: PathBuf, found: &mut Vec<PathBuf>) {
+    for entry in fs::read_dir(&directory).into_iter().flatten().filter_map(Result::ok) {
         if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
-            walk(&entry.path(), visit);
+            walk(entry.path(), found);
         }
     }
-    visit(directory);
+    found.push(directory);
 }

@@ -10,10 +10,11 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 
 use super::addresses::Family;
-use super::layout::{API_PORT, RigLayout, Setup, VOLUMES_IN_NODE, control_netns, write};
+use super::layout::{API_PORT, RigLayout, Setup, VOLUMES_IN_NODE, control_netns};
 use super::net;
 use super::process::{self, Service};
 use super::stand_in::{self, StandIn};
+use crate::files::write;
 use crate::golang::{NodePrograms, RigPrograms};
 use crate::{checkout, command};
 
@@ -32,7 +33,8 @@ pub(crate) fn components(setup: &Setup) -> &'static [&'static str] {
 /// Starts the components that are not running, and waits until the API server is ready.
 pub(crate) fn ensure(layout: &RigLayout, setup: &Setup) -> Result<()> {
     let programs = &setup.programs;
-    relay(layout, setup)?;
+    let relay = vec![text(&checkout::own_program()?), "rig".into(), "relay".into()];
+    Service { name: "relay", netns: None, command: relay }.ensure(layout)?;
     start(layout, "etcd", etcd(layout, programs, setup))?;
     wait(layout, "etcd", || {
         net::within(&control_netns(), || {
@@ -105,13 +107,6 @@ fn apply(layout: &RigLayout, programs: &RigPrograms, objects: &Value) -> Result<
 
 fn start(layout: &RigLayout, name: &str, command: Vec<String>) -> Result<()> {
     Service { name, netns: Some(&control_netns()), command }.ensure(layout)
-}
-
-fn relay(layout: &RigLayout, setup: &Setup) -> Result<()> {
-    let own = checkout::own_program()?;
-    let command =
-        vec![text(&own), "rig".into(), "relay".into(), "--port".into(), setup.relay_port.to_string()];
-    Service { name: "relay", netns: None, command }.ensure(layout)
 }
 
 fn etcd(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Vec<String> {
@@ -237,7 +232,7 @@ fn coredns(layout: &RigLayout, programs: &RigPrograms, setup: &Setup) -> Result<
         text(&layout.inner_kubeconfig("admin"))
     );
     let path = layout.path("Corefile");
-    write(path.clone(), corefile)?;
+    write(&path, corefile)?;
     Ok(vec![text(&programs.for_nodes()?.coredns), "-conf".into(), text(&path)])
 }
 

@@ -8,8 +8,7 @@ use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
-use rustix::fs::FlockOperation;
+use anyhow::{Context, Result, ensure};
 use rustix::mount::UnmountFlags;
 use rustix::process::Signal;
 
@@ -17,6 +16,7 @@ use super::layout::{RigLayout, cgroup_prefix};
 use super::process::{ProcessIdentity, all_recorded, in_netns};
 use super::{cgroup, net, volume};
 use crate::cache::remove;
+use crate::command::wait_until;
 
 /// How long killed processes and the kernel's own clean-up may take.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
@@ -26,19 +26,12 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Takes the lock that a command holds while it starts or stops the rig.
 pub(crate) fn lock(layout: &RigLayout) -> Result<File> {
     let path = layout.lock();
-    if let Some(parent) = path.parent() {
-        fs::create_dir_all(parent).with_context(|| format!("creating {}", parent.display()))?;
-    }
+    fs_err::create_dir_all(layout.home())?;
     let file = File::create(&path).with_context(|| format!("opening {}", path.display()))?;
-    let started = Instant::now();
-    let mut reported = false;
-    while rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive).is_err() {
-        ensure!(started.elapsed() < LOCK_TIMEOUT, "another command has held {} for an hour", path.display());
-        if !reported {
-            eprintln!("… waiting for another command that starts or ends the rig");
-            reported = true;
-        }
-        thread::sleep(Duration::from_millis(100));
+    if file.try_lock().is_err() {
+        eprintln!("… waiting for another command that starts or ends the rig");
+        let failure = format!("another command has held {} for an hour", path.display());
+        wait_until(LOCK_TIMEOUT, Duration::from_millis(100), &failure, || Ok(file.try_lock().is_ok()))?;
     }
     Ok(file)
 }
@@ -76,9 +69,7 @@ pub(crate) fn clear(layout: &RigLayout) -> Result<()> {
         if left.is_empty() {
             break;
         }
-        if started.elapsed() > CLEANUP_TIMEOUT {
-            bail!("these control groups are still in use: {left:?}");
-        }
+        ensure!(started.elapsed() < CLEANUP_TIMEOUT, "these control groups are still in use: {left:?}");
         thread::sleep(Duration::from_millis(50));
     }
     unmount(&layout.state())?;
@@ -116,7 +107,7 @@ fn rig_processes(layout: &RigLayout) -> BTreeSet<ProcessIdentity> {
 }
 
 fn unmount(below: &Path) -> Result<()> {
-    let table = fs::read_to_string("/proc/self/mountinfo").context("reading the table of mounts")?;
+    let table = fs_err::read_to_string("/proc/self/mountinfo")?;
     let mut points: Vec<PathBuf> = table
         .lines()
         .filter_map(|line| line.split_whitespace().nth(4))

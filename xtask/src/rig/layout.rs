@@ -1,6 +1,5 @@
 //! The names and paths of the rig, and the stored description of a started rig.
 
-use std::fs;
 use std::path::PathBuf;
 use std::sync::OnceLock;
 
@@ -10,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::addresses::{Stack, V4};
 use super::stand_in::StandIn;
 use crate::cache::Cache;
+use crate::files::write;
 use crate::golang::RigPrograms;
 
 /// The address at which the rig's own programs reach the API server.
@@ -109,7 +109,6 @@ pub(crate) struct Setup {
     pub(crate) stack: Stack,
     /// The DNS domain of Services.
     pub(crate) domain: String,
-    #[serde(default)]
     pub(crate) stand_in: Option<StandIn>,
     /// Whether etcd calls fsync.
     pub(crate) fsync: bool,
@@ -178,11 +177,10 @@ impl RigLayout {
 
     /// `None` if the rig was never started, or if its setup file cannot be parsed.
     pub(crate) fn setup(&self) -> Result<Option<Setup>> {
-        let path = self.path("rig.json");
-        match fs::read(&path) {
+        match fs_err::read(self.path("rig.json")) {
             Ok(bytes) => Ok(serde_json::from_slice(&bytes).ok()),
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(error).with_context(|| format!("reading {}", path.display())),
+            Err(error) => Err(error.into()),
         }
     }
 
@@ -196,20 +194,6 @@ impl RigLayout {
         let json = serde_json::to_vec_pretty(setup).context("writing the setup of the rig")?;
         write(self.path("rig.json"), json)
     }
-}
-
-/// Writes a file atomically, and creates its parent directories.
-pub(crate) fn write(path: impl Into<PathBuf>, contents: impl AsRef<[u8]>) -> Result<()> {
-    let path = path.into();
-    let partial = path.with_extension("partial");
-    let outcome = (|| {
-        if let Some(parent) = path.parent() {
-            fs::create_dir_all(parent)?;
-        }
-        fs::write(&partial, contents)?;
-        fs::rename(&partial, &path)
-    })();
-    outcome.with_context(|| format!("writing {}", path.display()))
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 //! network namespace, a veth pair (its "cable") to the bridge, and routes to the pods of the other nodes. No
 //! interface leads out of these namespaces.
 
-use std::fs::{self, File};
+use std::fs;
 use std::os::fd::AsFd;
 use std::path::Path;
 use std::process::Command;
@@ -13,7 +13,7 @@ use rustix::thread::LinkNameSpaceType;
 
 use super::addresses::Stack;
 use super::layout::{RigNode, Setup, control_netns, netns_prefix};
-use crate::{command, packages};
+use crate::{command, files, packages};
 
 pub(crate) fn exists(netns: &str) -> bool {
     Path::new("/run/netns").join(netns).exists()
@@ -21,9 +21,7 @@ pub(crate) fn exists(netns: &str) -> bool {
 
 pub(crate) fn ours() -> Vec<String> {
     let prefix = netns_prefix();
-    let entries = fs::read_dir("/run/netns").into_iter().flatten().filter_map(Result::ok);
-    let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    names.filter(|name| name.starts_with(&prefix)).collect()
+    files::names("/run/netns", "").into_iter().filter(|name| name.starts_with(&prefix)).collect()
 }
 
 /// The bridge needs a fixed MAC address. By default, a bridge uses the lowest address among its ports, so
@@ -109,8 +107,7 @@ pub(crate) fn delete(netns: &str) -> Result<()> {
 
 /// Runs `act` inside a network namespace. Sockets that `act` opens stay in that namespace.
 pub(crate) fn within<T: Send>(netns: &str, act: impl FnOnce() -> Result<T> + Send) -> Result<T> {
-    let path = Path::new("/run/netns").join(netns);
-    let namespace = File::open(&path).with_context(|| format!("opening {}", path.display()))?;
+    let namespace = fs_err::File::open(Path::new("/run/netns").join(netns))?;
     // Entering a namespace affects only the calling thread, so do it in a temporary thread.
     thread::scope(|scope| {
         let inside = scope.spawn(|| {

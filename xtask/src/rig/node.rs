@@ -14,10 +14,10 @@ use rustix::process::Signal;
 use serde_json::json;
 
 use super::addresses::Family;
-use super::layout::{RigLayout, RigNode, Setup, write};
+use super::layout::{RigLayout, RigNode, Setup};
 use super::process::{self, ProcessIdentity, Service, recorded};
 use super::{cgroup, net, volume};
-use crate::golang::RigPrograms;
+use crate::files::write;
 use crate::images::template;
 use crate::{checkout, command};
 
@@ -25,7 +25,6 @@ use crate::{checkout, command};
 const KILL_TIMEOUT: Duration = Duration::from_secs(20);
 
 pub(crate) fn start(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<()> {
-    let programs = &setup.programs;
     if running(layout, node) {
         return Ok(());
     }
@@ -36,17 +35,14 @@ pub(crate) fn start(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<
         net::plug(node, false)?;
     }
     cgroup::create(&node.cgroup())?;
-    write_configuration(layout, programs, setup, node)?;
+    write_configuration(layout, setup, node)?;
     template::copy(&setup.images, &layout.node(node).join("containerd"))
         .with_context(|| format!("giving {} its images", node.name()))?;
     let own = checkout::own_program()?;
     let unshare = "unshare --mount --uts --ipc --pid --fork --kill-child=SIGKILL --mount-proc --";
     let mut command: Vec<String> = unshare.split(' ').map(str::to_owned).collect();
     command.push(own.to_string_lossy().into_owned());
-    command.extend(["rig", "boot", &node.0.to_string(), "--kube"].map(str::to_owned));
-    command.push(programs.kube.to_string_lossy().into_owned());
-    command.push("--containerd".to_owned());
-    command.push(programs.for_nodes()?.containerd.to_string_lossy().into_owned());
+    command.extend(["rig", "boot", &node.0.to_string()].map(str::to_owned));
     Service { name: &node.name(), netns: Some(&node.netns()), command }.ensure(layout)
 }
 
@@ -118,21 +114,15 @@ pub(crate) fn inside(layout: &RigLayout, node: RigNode) -> Result<Command> {
     ))
 }
 
-fn write_configuration(
-    layout: &RigLayout,
-    programs: &RigPrograms,
-    setup: &Setup,
-    node: RigNode,
-) -> Result<()> {
+fn write_configuration(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<()> {
     let home = layout.node(node);
     for directory in ["kubelet", "containerd", "volumes", "log/pods", "log/containers"] {
-        let path = home.join(directory);
-        fs::create_dir_all(&path).with_context(|| format!("creating {}", path.display()))?;
+        fs_err::create_dir_all(home.join(directory))?;
     }
     write(home.join("cni/10-rig.conflist"), pod_network(setup, node))?;
     write(
         home.join("containerd.toml"),
-        containerd(&home, &programs.for_nodes()?.containerd, crate::packages::runc()?),
+        containerd(&home, &setup.programs.for_nodes()?.containerd, crate::packages::runc()?),
     )?;
     write(home.join("kubelet.json"), kubelet(layout, setup, node)?)?;
     write(home.join("proxy.json"), proxy(layout, setup, node))

@@ -14,7 +14,8 @@ use rcgen::{
 };
 use serde_json::json;
 
-use super::layout::{API_PORT, CONTROL_ADDRESS, RigLayout, Setup, write};
+use super::layout::{API_PORT, CONTROL_ADDRESS, RigLayout, Setup};
+use crate::files::write;
 
 /// Creates all certificates unless they exist. The CA's key is written to disk only because the controller
 /// manager needs it to sign certificate requests.
@@ -52,7 +53,7 @@ pub(crate) fn create(layout: &RigLayout, setup: &Setup) -> Result<()> {
         kubeconfig(layout, &name, CONTROL_ADDRESS, API_PORT, &layout.inner_kubeconfig(&name))?;
     }
     let accounts = new_key().context("making the key of service accounts")?;
-    write_secret(layout, "accounts.key", &accounts.serialize_pem())?;
+    write_secret(&layout.pki("accounts.key"), &accounts.serialize_pem())?;
     write(layout.pki("accounts.pub"), accounts.public_key_pem())?;
     kubeconfig(layout, "admin", "127.0.0.1", setup.relay_port, &layout.kubeconfig())?;
     write(layout.pki("done"), "")
@@ -73,7 +74,7 @@ impl<'a> RigAuthority<'a> {
         params.extended_key_usages.clear();
         let certificate = params.self_signed(&key).context("signing the authority's certificate")?;
         write(layout.pki("ca.crt"), certificate.pem())?;
-        write_secret(layout, "ca.key", &key.serialize_pem())?;
+        write_secret(&layout.pki("ca.key"), &key.serialize_pem())?;
         Ok(Self { layout, issuer: Issuer::new(params, key) })
     }
 
@@ -83,7 +84,7 @@ impl<'a> RigAuthority<'a> {
             .signed_by(&key, &self.issuer)
             .with_context(|| format!("signing the certificate of {name}"))?;
         write(self.layout.pki(&format!("{file}.crt")), certificate.pem())?;
-        write_secret(self.layout, &format!("{file}.key"), &key.serialize_pem())
+        write_secret(&self.layout.pki(&format!("{file}.key")), &key.serialize_pem())
     }
 }
 
@@ -111,10 +112,7 @@ fn params(name: &str, group: Option<&str>, alternatives: Vec<String>) -> Result<
 }
 
 fn kubeconfig(layout: &RigLayout, user: &str, host: &str, port: u16, path: &Path) -> Result<()> {
-    let read = |file: &str| -> Result<String> {
-        let path = layout.pki(file);
-        Ok(BASE64.encode(fs::read(&path).with_context(|| format!("reading {}", path.display()))?))
-    };
+    let read = |file: &str| fs_err::read(layout.pki(file)).map(|bytes| BASE64.encode(bytes));
     let config = json!({
         "apiVersion": "v1",
         "kind": "Config",
@@ -129,17 +127,10 @@ fn kubeconfig(layout: &RigLayout, user: &str, host: &str, port: u16, path: &Path
         }}],
         "contexts": [{"name": "rig", "context": {"cluster": "rig", "user": user}}],
     });
-    write(path, config.to_string())?;
-    make_private(path)
+    write_secret(path, &config.to_string())
 }
 
-fn write_secret(layout: &RigLayout, file: &str, contents: &str) -> Result<()> {
-    let path = layout.pki(file);
-    write(path.clone(), contents)?;
-    make_private(&path)
-}
-
-fn make_private(path: &Path) -> Result<()> {
-    fs::set_permissions(path, fs::Permissions::from_mode(0o600))
-        .with_context(|| format!("making {} private", path.display()))
+fn write_secret(path: &Path, contents: &str) -> Result<()> {
+    write(path, contents)?;
+    Ok(fs_err::set_permissions(path, fs::Permissions::from_mode(0o600))?)
 }

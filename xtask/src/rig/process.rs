@@ -9,12 +9,14 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result};
+use process_tree::ProcessStat;
 use rustix::process::{Pid, PidfdFlags, Signal};
 use serde::{Deserialize, Serialize};
 
 use super::cgroup;
-use super::layout::{RigLayout, host_cgroup, instance, write};
+use super::layout::{RigLayout, host_cgroup, instance};
 use crate::command::describe;
+use crate::files::{self, write};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(crate) struct ProcessIdentity {
@@ -27,13 +29,8 @@ pub(crate) struct ProcessIdentity {
 impl ProcessIdentity {
     /// Identifies the process that has this PID now. Returns `None` if there is none, or only a zombie.
     pub(crate) fn of(pid: i32) -> Option<Self> {
-        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-        // Split at the last `)`, because the command name may itself contain spaces and parentheses.
-        let (_, fields) = text.rsplit_once(')')?;
-        let mut fields = fields.split_whitespace();
-        let state = fields.next()?;
-        let start = fields.nth(18)?.parse().ok()?;
-        (!matches!(state, "Z" | "X")).then_some(Self { pid, start })
+        let stat = ProcessStat::read(pid).ok()?;
+        (!stat.ended).then_some(Self { pid, start: stat.started })
     }
 
     pub(crate) fn alive(self) -> bool {
@@ -63,13 +60,11 @@ impl ProcessIdentity {
     }
 }
 
-/// All processes in the network namespace with this inode, except the calling process.
+/// All processes in the network namespace with this inode.
 pub(crate) fn in_netns(inode: u64) -> Vec<ProcessIdentity> {
-    let own = std::process::id();
-    let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };
-    entries
-        .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<i32>().ok())
-        .filter(|pid| u32::try_from(*pid) != Ok(own))
+    files::names("/proc", "")
+        .iter()
+        .filter_map(|name| name.parse::<i32>().ok())
         .filter(|pid| {
             fs::metadata(format!("/proc/{pid}/ns/net")).is_ok_and(|namespace| namespace.ino() == inode)
         })
@@ -91,7 +86,7 @@ impl Service<'_> {
         if running(layout, self.name).is_some() {
             return Ok(());
         }
-        fs::create_dir_all(layout.path("log")).context("creating the directory of logs")?;
+        fs_err::create_dir_all(layout.path("log"))?;
         // `setsid` and `nsenter` both exec the next program, so the PID stays the same.
         let mut command = Command::new("setsid");
         if let Some(netns) = self.netns {
@@ -135,12 +130,8 @@ pub(crate) fn recorded(layout: &RigLayout, name: &str) -> Option<ProcessIdentity
 }
 
 pub(crate) fn all_recorded(layout: &RigLayout) -> Vec<ProcessIdentity> {
-    let Ok(entries) = fs::read_dir(layout.path("process")) else { return Vec::new() };
-    let mut names: Vec<String> = entries
-        .filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.strip_suffix(".json")?.to_owned()))
-        .collect();
-    names.sort();
-    names.into_iter().filter_map(|name| recorded(layout, &name)).collect()
+    let names = files::names(layout.path("process"), ".json");
+    names.iter().filter_map(|name| recorded(layout, name)).collect()
 }
 
 #[cfg(test)]

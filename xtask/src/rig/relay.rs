@@ -9,14 +9,15 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, control_netns, instance};
+use super::layout::{API_PORT, CONTROL_ADDRESS, DEFAULT_RIG, RELAY_PORT, RigLayout, control_netns, instance};
 use super::net;
 
 /// Connecting times out only if the API server is unreachable. An API server that is stopped by SIGSTOP
 /// causes no timeout, because the kernel still accepts connections for it.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-pub(crate) fn run(port: u16) -> Result<std::convert::Infallible> {
+pub(crate) fn run(layout: &RigLayout) -> Result<std::convert::Infallible> {
+    let port = layout.setup()?.context("the rig has no setup")?.relay_port;
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port))
         .with_context(|| format!("listening on port {port}"))?;
     serve(&listener, |near| relay_connection(&near))

@@ -3,7 +3,8 @@
 use std::os::unix::process::CommandExt;
 use std::process::{Child, Command, Stdio};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, Signal, kill_process_group};
 
 use crate::{checkout, command};
 
@@ -47,11 +48,8 @@ impl StartedRig {
         let caretaker = caretaker.spawn().context("starting the rig's caretaker")?;
         let started = Self { caretaker, name };
         let status = rig(name, "up")?.args(arguments).status().context("starting the rig")?;
-        if status.success() {
-            return Ok(Some(started));
-        }
-        drop(started);
-        anyhow::bail!("the rig did not start")
+        ensure!(status.success(), "the rig did not start");
+        Ok(Some(started))
     }
 
     /// Leaves the rig running when this command ends.
@@ -62,11 +60,7 @@ impl StartedRig {
 
     fn kill_caretaker(&mut self) {
         // Kill the whole process group, because the caretaker shell runs `tail` as a child.
-        if let Ok(pid) = i32::try_from(self.caretaker.id())
-            && let Some(group) = rustix::process::Pid::from_raw(pid)
-        {
-            let _ = rustix::process::kill_process_group(group, rustix::process::Signal::KILL);
-        }
+        let _ = kill_process_group(Pid::from_child(&self.caretaker), Signal::KILL);
         let _ = self.caretaker.wait();
     }
 }

@@ -103,6 +103,5 @@ fn is_ready(nodes: &Value, node: RigNode) -> Option<bool> {
 }
 
 fn stopped(pid: i32) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    status.lines().any(|line| line.starts_with("State:") && line.contains("T (stopped)"))
+    process_tree::ProcessStat::read(pid).is_ok_and(|stat| stat.stopped)
 }

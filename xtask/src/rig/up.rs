@@ -243,7 +243,7 @@ fn heartbeat(layout: &RigLayout, setup: &Setup, node: RigNode) -> Result<String>
 /// Links `kubectl` and `helm` into the directory that `rig env` adds to `PATH`.
 fn link_programs(layout: &RigLayout, programs: &RigPrograms) -> Result<()> {
     let directory = layout.home().join("bin");
-    std::fs::create_dir_all(&directory).context("creating the directory of programs")?;
+    fs_err::create_dir_all(&directory)?;
     for (name, target) in [("kubectl", &programs.kube), ("helm", &programs.helm)] {
         let link = directory.join(name);
         crate::cache::remove(&link)?;

@@ -12,8 +12,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{Mode, OFlags, ResolveFlags};
 
-use super::layout::{MAX_NODES, RigLayout, RigNode, VOLUMES_IN_NODE, write};
+use super::layout::{MAX_NODES, RigLayout, RigNode, VOLUMES_IN_NODE};
 use super::{cgroup, node};
+use crate::files::{self, write};
 use crate::{cache, command};
 
 const XFS_MAGIC: rustix::fs::FsWord = 0x5846_5342;
@@ -86,11 +87,8 @@ struct RigVolume<'a> {
 
 impl<'a> RigVolume<'a> {
     fn all_of(layout: &'a RigLayout, node: RigNode) -> Vec<Self> {
-        let entries = fs::read_dir(layout.node(node).join("volumes")).into_iter().flatten();
-        entries
-            .filter_map(|entry| Some(entry.ok()?.file_name().to_str()?.strip_suffix(".xfs")?.to_owned()))
-            .map(|name| Self { layout, node, name })
-            .collect()
+        let names = files::names(layout.node(node).join("volumes"), ".xfs");
+        names.into_iter().map(|name| Self { layout, node, name }).collect()
     }
 
     /// The image, its snapshot, or the marker of a fault.

@@ -1,6 +1,5 @@
 //! Provides the agent of the last release to tests on real servers.
 
-use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -34,7 +33,7 @@ pub(super) fn link_service_accounts(root: &Path) -> Result<()> {
     let flags = MountFlags::NOSUID | MountFlags::NODEV;
     mount("tmpfs", root.join("run"), "tmpfs", flags, Some(c"mode=755")).context("mounting /run")?;
     let parent = root.join("run/secrets/kubernetes.io");
-    fs::create_dir_all(&parent).with_context(|| format!("creating {}", parent.display()))?;
+    fs_err::create_dir_all(&parent)?;
     std::os::unix::fs::symlink("/proc/self/cwd/service-account", parent.join("serviceaccount"))
         .context("linking the service account")
 }

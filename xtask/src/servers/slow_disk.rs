@@ -49,8 +49,8 @@ pub(super) fn mount(root: &Path, wanted: &str) -> Result<()> {
         ("io.max", format!("{device} wbps={bytes}"))
     };
     let group = group();
-    fs::create_dir_all(&group).with_context(|| format!("creating {}", group.display()))?;
-    fs::write(group.join(file), limit).with_context(|| format!("writing {file} of {}", group.display()))?;
+    fs_err::create_dir_all(&group)?;
+    fs_err::write(group.join(file), limit)?;
     fs::write(group.join("cgroup.procs"), "0").with_context(|| format!("joining {}", group.display()))
 }
 

@@ -85,11 +85,7 @@ fn render_from_git() -> Result<()> {
         template("matriarch-crds").is_err_and(|error| format!("{error:#}").contains("no definitions"));
     ensure!(is_refused, "the chart does not say that its definitions are missing");
 
-    let mut git =
-        command::command("git", ["check-attr", "eol", "charts/matriarch-crds/files/postgresroles.yaml"]);
-    ensure!(
-        command::output(git.current_dir(root))?.contains("eol: lf"),
-        "Git may check out the chart with CRLF"
-    );
+    let eol = checkout::git(&root, &["check-attr", "eol", "charts/matriarch-crds/files/postgresroles.yaml"])?;
+    ensure!(eol.contains("eol: lf"), "Git may check out the chart with CRLF");
     Ok(())
 }

@@ -124,10 +124,9 @@ impl Fixtures {
         match need {
             Need::Package(name) => packages::install(&[name])?,
             Need::Servers(major) => {
-                for root in servers::ensure(|it| it == *major)? {
-                    root.ensure_host_programs_start()?;
-                    self.servers.push(root);
-                }
+                let root = servers::of_major(*major)?;
+                root.ensure_host_programs_start()?;
+                self.servers.push(root);
             }
             Need::Source(major) => {
                 self.sources.insert(*major, servers::ensure_source(cache, *major)?);

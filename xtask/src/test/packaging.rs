@@ -9,7 +9,7 @@ mod guest;
 mod registry;
 mod release;
 
-use std::process::{Child, Command};
+use std::process::Command;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
@@ -53,16 +53,6 @@ fn rust_version() -> Result<String> {
     let version =
         dockerfile.lines().find_map(|it| it.strip_prefix("ARG RUST_IMAGE=rust:")?.strip_suffix("-bookworm"));
     Ok(version.context("the Dockerfile names no image of Rust")?.to_owned())
-}
-
-/// A process that is killed when the test ends.
-struct Server(Child);
-
-impl Drop for Server {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
 }
 
 /// Starts a rig on which nothing is installed.

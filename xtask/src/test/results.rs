@@ -65,7 +65,7 @@ impl FailedTests {
         change(&mut after);
         if after != before {
             let text: String = after.into_iter().map(|line| line + "\n").collect();
-            fs::write(home.join(FAILED), text).context("writing the list of failed tests")?;
+            fs_err::write(home.join(FAILED), text)?;
         }
         Ok(())
     }
@@ -111,7 +111,7 @@ impl Results {
     /// Makes the directory of a new run in `home`, and removes the oldest ones.
     pub(super) fn create(home: &Path) -> Result<Self> {
         let directory = home.join(SystemTime::now().duration_since(UNIX_EPOCH)?.as_micros().to_string());
-        fs::create_dir_all(&directory).with_context(|| format!("creating {}", directory.display()))?;
+        fs_err::create_dir_all(&directory)?;
         let runs: BTreeSet<_> = fs::read_dir(home)?.flatten().map(|entry| entry.path()).collect();
         runs.iter()
             .filter(|run| run.is_dir())

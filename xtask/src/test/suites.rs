@@ -6,7 +6,6 @@ pub(super) mod root;
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
-use std::fs;
 
 use anyhow::{Context, Result, ensure};
 
@@ -69,7 +68,7 @@ fn run_suite(
     let finished = runner.output().context("starting a suite")?;
     let output = String::from_utf8_lossy(&[finished.stdout, finished.stderr].concat()).into_owned();
     let log = cache.path(format!("suites/{suite}-{route}.log"));
-    fs::write(&log, &output).with_context(|| format!("writing {}", log.display()))?;
+    fs_err::write(&log, &output)?;
     ensure!(finished.status.success(), "{suite} could not run; see {}", log.display());
     let found = match suite {
         "pgx" => outcomes::of_go(&output),
@@ -87,8 +86,7 @@ fn count(outcomes: &Outcomes, wanted: Outcome) -> usize {
 }
 
 fn read(file: &str) -> Result<String> {
-    let path = checkout::root().join("tests/suites").join(file);
-    fs::read_to_string(&path).with_context(|| format!("reading {}", path.display()))
+    Ok(fs_err::read_to_string(checkout::root().join("tests/suites").join(file))?)
 }
 
 /// The tests of `suite` in the paragraphs that begin with a reason.

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::Result;
 
-use super::{read, sources};
+use super::sources;
 
 const AGENT: &str = "crates/agent/src";
 const MAX_MODULES: usize = 15;
@@ -27,7 +27,7 @@ pub(super) fn context_outside_acts(tree: &Path) -> Result<Vec<String>> {
     for file in sources(&agent)? {
         let module = file.with_extension("");
         let may_take_it = ["acts", "driver"].iter().any(|part| module.starts_with(agent.join(part)));
-        if !may_take_it && read(&file)?.contains("acts::context") {
+        if !may_take_it && fs_err::read_to_string(&file)?.contains("acts::context") {
             offenders.push(file.display().to_string());
         }
     }

@@ -2,13 +2,12 @@
 //! pages of the manual that other files name, for example in messages, comments and descriptions of fields.
 
 use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 use pulldown_cmark::{Event, LinkType, Options, Parser, Tag, TagEnd};
 
-use super::{files, read, without_tests};
+use super::{files, without_tests};
 
 /// Outside of Markdown, a word that begins with one of these is a link from the root of the repository.
 const MANUAL: [&str; 2] = ["docs/", "CHANGELOG.md"];
@@ -24,8 +23,7 @@ pub(crate) struct Link {
 pub(super) fn broken(tree: &Path) -> Result<Vec<String>> {
     let mut offenders = Vec::new();
     for file in files(tree)? {
-        let bytes = fs::read(&file).with_context(|| format!("reading {}", file.display()))?;
-        let Ok(text) = String::from_utf8(bytes) else { continue };
+        let Ok(text) = String::from_utf8(fs_err::read(&file)?) else { continue };
         let (base, links) = if is_markdown(&file) {
             (file.parent().unwrap_or(tree), markdown_links(&text))
         } else {
@@ -52,8 +50,8 @@ fn problem(destination: &Path, anchor: &str) -> Result<Option<&'static str>> {
     if !destination.exists() {
         return Ok(Some("no such file"));
     }
-    let is_found =
-        anchor.is_empty() || (is_markdown(destination) && anchors(&read(destination)?).contains(anchor));
+    let is_found = anchor.is_empty()
+        || (is_markdown(destination) && anchors(&fs_err::read_to_string(destination)?).contains(anchor));
     Ok((!is_found).then_some("no such heading"))
 }
 
@@ -120,6 +118,8 @@ fn anchors(page: &str) -> BTreeSet<String> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use super::*;
 
     /// Checks a repository that has the page `docs/backup.md` and one more file.

@@ -3,7 +3,6 @@
 //! Sites and directory names need `archive-push` to store and overwrite a file that is no WAL. Repairs need the
 //! internal command `repo-rm`.
 
-use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -19,8 +18,8 @@ const FILE: &str = "status.json";
 
 /// `bundle` holds pgBackRest, its libraries and their `loader`.
 pub(super) fn run(bundle: &Path, loader: &str, scratch: &Path) -> Result<()> {
-    fs::create_dir_all(scratch.join("data/global")).context("making a data directory")?;
-    fs::write(scratch.join("data/global/pg_control"), CONTROL_FILE).context("writing a control file")?;
+    fs_err::create_dir_all(scratch.join("data/global"))?;
+    fs_err::write(scratch.join("data/global/pg_control"), CONTROL_FILE)?;
     let pgbackrest = |arguments: &[&str]| {
         // The program is patched for its path in a pod, so the loader must be told where the libraries are now.
         let mut pgbackrest = Command::new(bundle.join(loader));
@@ -45,7 +44,7 @@ pub(super) fn run(bundle: &Path, loader: &str, scratch: &Path) -> Result<()> {
     pgbackrest(&["stanza-create", "--no-online"])?;
     let file = scratch.join(FILE);
     for contents in ["first", "overwritten"] {
-        fs::write(&file, contents).context("writing a file")?;
+        fs_err::write(&file, contents)?;
         pgbackrest(&["archive-push", &file.to_string_lossy()])?;
         let stored = pgbackrest(&["repo-get", &format!("{ARCHIVE}/{FILE}")])?;
         ensure!(stored == contents, "it has stored {stored:?} instead of {contents:?}");

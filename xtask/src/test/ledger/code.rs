@@ -4,11 +4,7 @@ use std::path::Path;
 
 use anyhow::{Context, Result};
 
-use crate::command;
-
-fn git(tree: &Path, arguments: &[&str]) -> Result<String> {
-    command::output(command::command("git", arguments).current_dir(tree))
-}
+use crate::checkout::git;
 
 pub(super) fn commit(tree: &Path, revision: &str) -> Result<String> {
     let found = git(

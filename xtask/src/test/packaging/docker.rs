@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
-use super::Server;
 use crate::cache::Cache;
-use crate::{command, packages};
+use crate::command::{self, Server};
+use crate::packages;
 
 /// Each link below the engine's home, and what it leads to. Debian 13's other programs need a newer C library.
 const PROGRAMS: [(&str, &str); 6] = [

@@ -67,7 +67,7 @@ fn make_rust_stand_in(cache: &Cache, docker: &DockerEngine) -> Result<()> {
     command::output(docker.client("docker").arg("import").arg(root).arg("debian-stand-in"))?;
     let context = tempfile::tempdir().context("making a directory for the stand-in")?;
     let rustup = command::output(&mut command::command("which", ["rustup"]))?;
-    fs::copy(rustup.trim(), context.path().join("rustup")).context("copying rustup")?;
+    fs_err::copy(rustup.trim(), context.path().join("rustup"))?;
     fs::copy("/etc/ssl/certs/ca-certificates.crt", context.path().join("ca-certificates.crt"))?;
     fs::write(context.path().join("Dockerfile"), RUST_STAND_IN)?;
     let version = rust_version()?;

@@ -90,7 +90,7 @@ fn write_disk(cache: &Cache, system: &Path, parts: &RigParts, disk: &Path) -> Re
         ("etc/fstab", format!("shared {SHARED} 9p trans=virtio 0 0\n")),
     ] {
         cache::remove(&root.join(file))?;
-        fs::write(root.join(file), text).with_context(|| format!("writing the guest's {file}"))?;
+        fs_err::write(root.join(file), text)?;
     }
     let mut format = command::command("mke2fs", ["-q", "-t", "ext4", "-E", "lazy_itable_init=0", "-d"]);
     format.arg(&root).arg(disk).arg("12G");

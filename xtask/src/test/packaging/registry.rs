@@ -9,9 +9,9 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use serde_json::json;
 
-use super::Server;
 use crate::cache::Cache;
-use crate::{checkout, command, packages};
+use crate::command::{self, Server};
+use crate::{checkout, packages};
 
 pub(super) struct LocalRegistry {
     address: SocketAddr,

@@ -9,7 +9,7 @@ use anyhow::{Context, Result};
 use crate::cache::{Cache, Key};
 use crate::images::{DEFAULT_MAJOR, debian, drivers, wheels};
 use crate::servers::ServerRoot;
-use crate::{checkout, command, packages};
+use crate::{checkout, command, golang, packages};
 
 /// The packages of pgx that talk to a server.
 const GO_PACKAGES: [&str; 5] = [".", "./pgconn", "./pgtype", "./pgxpool", "./stdlib"];
@@ -61,7 +61,7 @@ fn add_python_tests(requirements: &Path, home: &Path) -> Result<()> {
     for entry in fs::read_dir(downloads.path()).context("listing the source packages")? {
         let entry = entry.context("listing the source packages")?;
         let target = home.join(entry.file_name().to_string_lossy().split('-').next().unwrap_or_default());
-        fs::create_dir(&target).with_context(|| format!("creating {}", target.display()))?;
+        fs_err::create_dir(&target)?;
         let mut tar = command::command("tar", ["--extract", "--strip-components=1", "--wildcards", "--file"]);
         command::output(tar.arg(entry.path()).arg("--directory").arg(target).arg("*/tests"))?;
     }
@@ -70,12 +70,8 @@ fn add_python_tests(requirements: &Path, home: &Path) -> Result<()> {
 
 /// Copies the module in the version of `tests/drivers`, for the files that its tests read, and compiles the tests.
 fn add_pgx(target: &Path) -> Result<()> {
-    let compiler = crate::golang::compiler(&Cache::open()?)?;
-    let go = |directory: &Path| {
-        let mut go = Command::new(&compiler);
-        go.current_dir(directory).env("CGO_ENABLED", "0").env("GOFLAGS", "-mod=readonly -buildvcs=false");
-        go
-    };
+    let compiler = golang::compiler(&Cache::open()?)?;
+    let go = |directory: &Path| golang::go(&compiler, directory, "readonly");
     let mut download = go(&checkout::root().join("tests/drivers/go"));
     let answer = command::output(download.args(["mod", "download", "-json", "github.com/jackc/pgx/v5"]))?;
     let answer: serde_json::Value =
