@@ -79,7 +79,7 @@ const TESTS: [(&str, Test); 47] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 28] = [
+const LONG: [&str; 36] = [
     "load-paced-checkpoints",
     "load-catch-up",
     "load-delta-repair",
@@ -108,6 +108,14 @@ const LONG: [&str; 28] = [
     "chain-missing-module",
     "chain-changed-collation",
     "store-without-tls",
+    "load-main-thread",
+    "identity-instead-of-keys",
+    "history-is-renewed",
+    "info-files-are-lost",
+    "rolled-back-over-a-switchover",
+    "leftover-new-database",
+    "past-restore-before-failover",
+    "chain-newest-rows",
 ];
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -120,7 +128,7 @@ pub(crate) fn trials() -> Vec<Trial> {
             "released-repositories" | "identity-for-a-restore" => {
                 format!("backup-tools major={}", released::MAJOR)
             }
-            "users-settings" => "backup-tools major=17".to_owned(),
+            "users-settings" => "backup-tools long major=17".to_owned(),
             "archive-and-locked-catalog" => "backup-tools major=19".to_owned(),
             _ if LONG.contains(&name) => "backup-tools long".to_owned(),
             _ => "backup-tools".to_owned(),

@@ -26,7 +26,7 @@ pub(crate) fn main() -> ExitCode {
     // The slowest come first, so that the others run beside them.
     let trials = [
         crashes::trials(),
-        vec![on_new_cluster("slow-operations", slow::scenario)],
+        vec![on_new_cluster("slow-operations", slow::scenario).with_kind("long")],
         vec![on_new_cluster("slow-switchover", slow::switch_over_with_dirty_pages).with_kind("long")],
         vec![on_new_cluster("slow-stop", slow::stop_with_dirty_pages).with_kind("long")],
         vec![on_new_cluster("stuck-receiver", stuck_receiver::scenario).with_kind("long")],
@@ -46,7 +46,7 @@ pub(crate) fn main() -> ExitCode {
         backups::trials(),
         vec![
             on_new_cluster("passwords", passwords::scenario),
-            on_new_cluster("collations", collations::scenario).with_kind("major=17"),
+            on_new_cluster("collations", collations::scenario).with_kind("long major=17"),
             on_new_cluster("databases", databases::scenario),
             on_new_cluster("team-logins", databases::logins::scenario),
             on_new_cluster("withdrawn-drops", databases::drops::scenario).with_kind("long"),

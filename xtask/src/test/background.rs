@@ -86,7 +86,6 @@ pub(crate) fn build_ahead(group: &Path, scope: Scope) -> Result<ExitCode> {
         // Each of these leaves a processor idle at times.
         std::thread::scope(|threads| {
             threads.spawn(|| drop(RigParts::build(&cache, default_kubernetes(), 1)));
-            threads.spawn(|| drop(images::debian::MAJORS[0].ensure(&cache)));
             drop(images::programs(images::RIG_PROFILE, &[]));
         });
     }

@@ -50,10 +50,10 @@ const MOUNT_FLAGS: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV);
 
 pub(crate) fn trials() -> Vec<Trial> {
     vec![
-        with_own_mounts("full::both-members", &[], scenario),
+        with_own_mounts("full::both-members", &[], scenario).with_kind("long"),
         with_own_mounts("full::heals", &[], heals_by_itself),
         with_own_mounts("full::votes", &[], votes_on_full_volume),
-        with_own_mounts("full::clone", &[], clone_without_room),
+        with_own_mounts("full::clone", &[], clone_without_room).with_kind("long"),
         with_own_mounts("full::shared-disk", &[], clone_on_shared_disk).with_kind("long"),
         with_own_mounts("full::reporting", pools::REPORTING, blocked_replay).with_kind("long"),
         with_own_mounts("full::shadow", pools::SHADOW, full_shadow).with_kind("long"),

@@ -61,7 +61,7 @@ async fn the_superuser_stays_off_the_network() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_manifest_that_differs_from_the_volumes_can_be_corrected() {
+async fn long_a_manifest_that_differs_from_the_volumes_can_be_corrected() {
     let mut spec = json!({"storage": {"size": "1Gi"}, "instances": 1, "version": 18});
     let (world, _operator, _agents) = settled_cluster("differs", spec.clone(), 500).await;
     delete_cluster(&world).await;
@@ -80,7 +80,7 @@ async fn a_manifest_that_differs_from_the_volumes_can_be_corrected() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_skipped_restore_is_not_ready_until_the_spec_drops_it() {
+async fn long_a_skipped_restore_is_not_ready_until_the_spec_drops_it() {
     let (world, _operator, _agents) = settled_cluster("skipped", spec_with_instances(1), 500).await;
     delete_cluster(&world).await;
     world.create("pg", restoring("0/1000000")).await;
@@ -95,7 +95,7 @@ async fn a_skipped_restore_is_not_ready_until_the_spec_drops_it() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn the_restore_that_made_the_volumes_may_be_applied_again() {
+async fn long_the_restore_that_made_the_volumes_may_be_applied_again() {
     let (world, _operator, _agents) = settled_cluster("again", restoring("0/1000000"), 500).await;
     delete_cluster(&world).await;
     apply_again(&world, restoring("0/1000000")).await;

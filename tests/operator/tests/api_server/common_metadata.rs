@@ -81,7 +81,7 @@ async fn wait_for_metadata(world: &OperatorWorld, team: &str, contact: Option<&s
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn all_objects_are_created_with_it_and_follow_its_changes() {
+async fn long_all_objects_are_created_with_it_and_follow_its_changes() {
     let world = OperatorWorld::new("labels").await;
     demand_label(&world, "*").await;
     let operator = TestOperator::start(&world).await;
@@ -110,7 +110,7 @@ async fn all_objects_are_created_with_it_and_follow_its_changes() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_forgotten_label_can_be_added_and_a_needed_one_stays_in_the_template() {
+async fn long_a_forgotten_label_can_be_added_and_a_needed_one_stays_in_the_template() {
     let world = OperatorWorld::new("late-labels").await;
     demand_label(&world, "pods").await;
     let _operator = TestOperator::start(&world).await;

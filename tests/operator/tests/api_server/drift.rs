@@ -83,7 +83,7 @@ async fn a_deleted_object_comes_back() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn an_edited_object_is_repaired() {
+async fn long_an_edited_object_is_repaired() {
     let (world, operator, _agents) = cluster_at_rest("edited").await;
     let before = dump(&world).await;
     let edits: Vec<(ResourceKind, String, Value)> = vec![

@@ -132,7 +132,7 @@ async fn a_foreign_budget_holds_back_no_member() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn the_renewal_of_a_repository_waits_some_days_for_a_backup() {
+async fn long_the_renewal_of_a_repository_waits_some_days_for_a_backup() {
     let (world, operator, _agents) = settled_cluster("busy-repository", full_spec(), 500).await;
     let running = json!({"name": "local", "running": {"type": "full"}});
     let report = json!({"backup": {"clusterUid": "u", "repositories": [running]}});

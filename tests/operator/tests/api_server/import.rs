@@ -56,7 +56,7 @@ async fn wait_for_right_to_secrets(world: &OperatorWorld, is_wanted: bool) {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn an_import_is_corrected_retried_and_removed() {
+async fn long_an_import_is_corrected_retried_and_removed() {
     let world = OperatorWorld::new("import").await;
     let _operator = TestOperator::start(&world).await;
     let mut spec = spec_with_instances(1);

@@ -26,7 +26,7 @@ fn spec_with_bucket() -> Value {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn no_key_is_generated_for_a_bucket_but_an_earlier_one_goes_on() {
+async fn long_no_key_is_generated_for_a_bucket_but_an_earlier_one_goes_on() {
     let world = OperatorWorld::new("bucket-key").await;
     let _operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
@@ -62,7 +62,7 @@ async fn wait_for_loss(world: &OperatorWorld) {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_lost_backup_key_is_reported_and_can_be_put_back() {
+async fn long_a_lost_backup_key_is_reported_and_can_be_put_back() {
     let (world, _operator, _agents) = settled_cluster("lost-key", spec(), 500).await;
     let saved = world.get(&SECRET, KEY).await.unwrap()["data"].clone();
     world.delete(&SECRET, KEY).await;

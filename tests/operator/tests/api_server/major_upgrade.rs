@@ -116,7 +116,7 @@ async fn crash_ever_later(world: &OperatorWorld) -> TestOperator {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn the_pause_ends_despite_a_refused_spec_and_a_crash_after_each_write() {
+async fn long_the_pause_ends_despite_a_refused_spec_and_a_crash_after_each_write() {
     let (world, operator, agents) = cluster_of_17().await;
     for (version, to) in [(18, None), (19, Some(18)), (16, Some(16))] {
         let edit = json!({"version": version, "update": {"major": to.map(|to| json!({"to": to}))}});
@@ -163,7 +163,7 @@ async fn the_pause_ends_despite_a_refused_spec_and_a_crash_after_each_write() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn only_a_cancellation_reaches_the_members_during_the_pause() {
+async fn long_only_a_cancellation_reaches_the_members_during_the_pause() {
     let (world, _operator, agents) = cluster_of_17().await;
     world.edit("pg", request()).await;
     begin(&world, agents).await;

@@ -15,7 +15,7 @@ use crate::{wait, world};
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_paused_cluster_is_left_alone() {
+async fn long_a_paused_cluster_is_left_alone() {
     let (world, operator, _agents) = settled_cluster("paused", minimal_spec(), 500).await;
 
     let since = Instant::now();

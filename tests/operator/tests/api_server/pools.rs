@@ -68,7 +68,7 @@ async fn pools_come_and_go_and_their_claims_stay() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_deletion_waits_for_the_pods_of_pools_and_follows_the_policy() {
+async fn long_a_deletion_waits_for_the_pods_of_pools_and_follows_the_policy() {
     let (world, _operator, _agents) = healthy_cluster("pools-deleted", with_pools()).await;
     let claim = world.object_uid(&world::CLAIM, "pgdata-pg--shadow-0").await;
     world.delete(&world::CLUSTER, "pg").await;
@@ -95,7 +95,7 @@ async fn a_deletion_waits_for_the_pods_of_pools_and_follows_the_policy() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn the_api_server_refuses_wrong_pools_and_a_hold_passes_a_refused_or_paused_spec() {
+async fn long_the_api_server_refuses_wrong_pools_and_a_hold_passes_a_refused_or_paused_spec() {
     let (world, _operator, _agents) = healthy_cluster("pools-refused", with_pools()).await;
     let pool = |pool: Value| json!({"pools": [pool]});
     for (edit, words) in [
@@ -141,7 +141,7 @@ async fn the_api_server_refuses_wrong_pools_and_a_hold_passes_a_refused_or_pause
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_pool_and_a_cluster_of_the_same_name_never_share_a_claim() {
+async fn long_a_pool_and_a_cluster_of_the_same_name_never_share_a_claim() {
     let (world, _operator, _agents) = healthy_cluster("pools-named", with_pools()).await;
     let _others = FakeAgents::start(&world, "pg--other");
     world.create("pg--other", spec_with_instances(1)).await;

@@ -64,7 +64,7 @@ async fn set_finalizers(world: &OperatorWorld, pod: &Pod, finalizers: Value) {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_proxy_comes_and_goes_and_the_members_stay() {
+async fn long_a_proxy_comes_and_goes_and_the_members_stay() {
     let (world, operator, _agents) = healthy_cluster("proxy", spec_with_instances(1)).await;
     let restricted = json!({"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "restricted"}}});
     let namespaces = Api::<Namespace>::all(world.calls.client().clone());
@@ -150,7 +150,7 @@ async fn k3_only_the_endpoint_of_a_proxy_that_is_gone_is_removed() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_proxy_that_cannot_be_made_is_reported_and_the_members_are_still_managed() {
+async fn long_a_proxy_that_cannot_be_made_is_reported_and_the_members_are_still_managed() {
     let (world, _operator, _agents) = healthy_cluster("proxy-taken", spec_with_instances(1)).await;
     world
         .create_object(

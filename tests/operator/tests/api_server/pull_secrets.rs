@@ -12,7 +12,7 @@ use crate::world::{OperatorWorld, SERVICE_ACCOUNT};
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn foreign_pull_secrets_stay_and_ours_can_be_withdrawn() {
+async fn long_foreign_pull_secrets_stay_and_ours_can_be_withdrawn() {
     let world = OperatorWorld::new("pull-secrets").await;
     let start = async |secrets: &[&str]| {
         let mut defaults = defaults();

@@ -204,7 +204,7 @@ async fn k24_a_member_that_writes_the_status_chooses_no_image() {
 /// window opens.
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_new_default_image_is_rolled_out_when_the_window_opens() {
+async fn long_a_new_default_image_is_rolled_out_when_the_window_opens() {
     const NEW: &str = "registry.test/postgres:17.7";
     let (world, operator, _agents) = settled_cluster("window", minimal_spec(), 700).await;
     operator.kill();

@@ -19,7 +19,7 @@ const SERVICES: [(&str, &str, u16); 4] = [
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn services_are_published_and_only_the_user_deletes_one() {
+async fn long_services_are_published_and_only_the_user_deletes_one() {
     let spec = json!({"storage": {"size": "1Gi"}, "instances": 1, "proxy": {}});
     let (world, _operator, _agents) = healthy_cluster("services", spec).await;
     let members = world.pod_uids("pg").await;

@@ -98,7 +98,7 @@ async fn k13_growing_volumes_replaces_the_stateful_set_and_no_pod() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_class_that_does_not_allow_growth_is_reported() {
+async fn long_a_class_that_does_not_allow_growth_is_reported() {
     let world = OperatorWorld::new("stays").await;
     let _operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
@@ -169,7 +169,7 @@ async fn a_smaller_size_shrinks_nothing_and_new_volumes_are_as_large_as_the_othe
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_claim_of_a_size_that_was_taken_back_is_made_anew() {
+async fn long_a_claim_of_a_size_that_was_taken_back_is_made_anew() {
     let (world, _operator, agents) =
         healthy_cluster("withdrawn", json!({"storage": {"size": "1Gi"}, "instances": 1})).await;
     drop(agents);
@@ -194,7 +194,7 @@ async fn a_claim_of_a_size_that_was_taken_back_is_made_anew() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn mistakes_in_the_backup_volume_can_be_taken_back() {
+async fn long_mistakes_in_the_backup_volume_can_be_taken_back() {
     const CLAIM: &str = "backups-pg-repository-0";
     let backup = |size: &str, class: &str| json!({"repositories": [{"name": "local", "volume": {"size": size, "storageClass": class}}]});
     let spec = json!({"storage": {"size": "1Gi"}, "instances": 1, "backup": backup("1000Gi", "no-such")});

@@ -34,7 +34,7 @@ async fn wait_for_entry(world: &OperatorWorld, secret: &str, key: &str, fits: im
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn own_passwords_come_early_come_late_change_and_vanish() {
+async fn long_own_passwords_come_early_come_late_change_and_vanish() {
     let world = OperatorWorld::new("own-passwords").await;
     let owner = foreign_owner(&world).await;
     let admin = create_owned(&world, &owner, "admin", json!({"password": "early"})).await;

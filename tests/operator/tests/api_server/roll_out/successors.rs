@@ -73,7 +73,7 @@ async fn a_ready_pod_stays_while_kubernetes_refuses_its_unchanged_template() {
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn a_new_service_account_brings_new_pods_and_the_leader_waits_for_its_standby() {
+async fn long_a_new_service_account_brings_new_pods_and_the_leader_waits_for_its_standby() {
     let (world, _operator, agents) = healthy_cluster("account", spec_with_instances(2)).await;
     let before = world.pod_uids("pg").await;
     // Agents without a token write nothing. The pods must also be clearly older than the next account.
@@ -98,7 +98,7 @@ async fn a_new_service_account_brings_new_pods_and_the_leader_waits_for_its_stan
 
 #[tokio::test]
 #[ignore = "needs an API server: cargo xtask test operator"]
-async fn the_pods_of_a_running_or_stopped_cluster_are_checked_on_request() {
+async fn long_the_pods_of_a_running_or_stopped_cluster_are_checked_on_request() {
     let (world, _operator, _agents) = healthy_cluster("pod-check", spec_with_instances(1)).await;
     let classes = Api::<PriorityClass>::all(world.calls.client().clone());
     let name = &world.namespace;
