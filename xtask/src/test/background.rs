@@ -19,9 +19,6 @@ use crate::golang::{self, RigPrograms, default_kubernetes};
 use crate::rig::RigParts;
 use crate::{checkout, command, images, servers};
 
-/// `.ci/run` sets this variable, so that `test` builds for `ci` while its own tests mostly wait.
-const SCENARIOS_FOLLOW: &str = "MATRIARCH_SCENARIOS_FOLLOW";
-
 /// Dropping this ends the builds.
 pub(super) struct BackgroundBuilds {
     child: Child,
@@ -82,7 +79,7 @@ pub(crate) fn build_ahead(group: &Path, scope: Scope) -> Result<ExitCode> {
         let _ = golang::s3_server(&cache);
         let _ = RigPrograms::without_nodes(&cache, default_kubernetes());
     }
-    if scope.has_layer(Layer::E2e) || std::env::var_os(SCENARIOS_FOLLOW).is_some() {
+    if scope.has_layer(Layer::E2e) {
         // Each of these leaves a processor idle at times.
         std::thread::scope(|threads| {
             threads.spawn(|| drop(RigParts::build(&cache, default_kubernetes(), 1)));
