@@ -175,6 +175,12 @@ pub fn prepared(seed: u64, rules: Rules, world_rules: WorldRules, kind: SeedKind
     }
     if kind.features.has(Feature::Volumes) {
         world.start_disks();
+    } else if seed % 5 == 4 {
+        // The rules for shortened logs would hide the loss of others, which must hold without them.
+        world.settings.compares_logs = false;
+        for member in &mut world.members {
+            member.settings.compares_logs = false;
+        }
     }
     if kind.features.has(Feature::Proxies) {
         world.proxy_wait = proxy_wait(&mut world.dice);
