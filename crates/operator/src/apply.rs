@@ -35,7 +35,6 @@ mod renewal;
 mod repository;
 mod retained_objects;
 mod service_account;
-mod service_selector;
 mod services;
 mod settings_patch;
 mod spec;

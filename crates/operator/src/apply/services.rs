@@ -1,5 +1,7 @@
 //! Writes and removes the cluster's Services and their EndpointSlices.
 
+mod selector;
+
 use std::collections::BTreeSet;
 
 use api::names;
@@ -11,7 +13,7 @@ use kubernetes::{
     endpoint_slices::{IpFamily, SliceRoute, Slices},
 };
 
-use super::{Applier, ApplyError, Changes, common_metadata, service_selector, stale_slices};
+use super::{Applier, ApplyError, Changes, common_metadata, stale_slices};
 use crate::{
     build::routes,
     dereference::ObservedCluster,
@@ -49,7 +51,7 @@ pub(super) async fn apply_route(
 ) -> Result<Vec<String>, ApplyError> {
     let calls = applier.calls();
     let service = Box::pin(apply_or_keep_service(applier, cluster, service, changes)).await?;
-    let had_selector = service_selector::remove_selector(calls, &cluster.namespace, &service).await;
+    let had_selector = selector::remove_selector(calls, &cluster.namespace, &service).await;
     if had_selector.map_err(ApplyError::failed_to("remove the selector of a Service"))? {
         changes.removed_selectors.push(route.service.clone());
     }
