@@ -79,7 +79,7 @@ const TESTS: [(&str, Test); 47] = [
     ("released-repositories", |it| Box::pin(released::repositories_are_restored(it))),
 ];
 /// These tests run only with `--all`, or by name.
-const LONG: [&str; 36] = [
+const LONG: [&str; 37] = [
     "load-paced-checkpoints",
     "load-catch-up",
     "load-delta-repair",
@@ -116,6 +116,7 @@ const LONG: [&str; 36] = [
     "leftover-new-database",
     "past-restore-before-failover",
     "chain-newest-rows",
+    "users-settings",
 ];
 
 pub(crate) fn trials() -> Vec<Trial> {
@@ -124,15 +125,14 @@ pub(crate) fn trials() -> Vec<Trial> {
             let cluster = BackedUpCluster::new(NETWORK, binaries).await;
             unless_hanging(test(&cluster)).await.inspect_err(|_| cluster.print_logs())
         });
-        trial.with_kind(match name {
-            "released-repositories" | "identity-for-a-restore" => {
-                format!("backup-tools major={}", released::MAJOR)
-            }
-            "users-settings" => "backup-tools long major=17".to_owned(),
-            "archive-and-locked-catalog" => "backup-tools major=19".to_owned(),
-            _ if LONG.contains(&name) => "backup-tools long".to_owned(),
-            _ => "backup-tools".to_owned(),
-        })
+        let major = match name {
+            "released-repositories" | "identity-for-a-restore" => format!(" major={}", released::MAJOR),
+            "users-settings" => " major=17".to_owned(),
+            "archive-and-locked-catalog" => " major=19".to_owned(),
+            _ => String::new(),
+        };
+        let long = if LONG.contains(&name) { " long" } else { "" };
+        trial.with_kind(format!("backup-tools{long}{major}"))
     });
     trials.into_iter().chain(sites::trials()).collect()
 }
