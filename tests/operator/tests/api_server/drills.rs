@@ -43,7 +43,9 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     let (world, operator) = cluster_without_agents("drills").await;
     drop(operator);
     let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
-    let drill = json!({"cron": "0 * * * *", "sql": ["select true"]});
+    // No scheduled time may pass while the test runs, because it would make another drill due.
+    let minute = (Timestamp::now().as_second() / 60 + 30) % 60;
+    let drill = json!({"cron": format!("{minute} * * * *"), "sql": ["select true"]});
     let spec = json!({"backup": {"repositories": [{"name": "main", "encryptionSecret": "key", "s3": s3}], "restoreDrill": drill}});
     world.edit("pg", spec).await;
     world.edit("pg", json!({"commonMetadata": {"labels": {"team": "shop"}}})).await;
