@@ -94,8 +94,15 @@ async fn k15_pods_stop_before_anything_that_they_need_goes() {
         ] {
             assert_eq!(is_alive(&world, &kind, name).await, kept, "{policy}: {} {name}", kind.kind);
         }
-        let writes: Vec<String> =
-            operator.traffic.writes().iter().map(crate::traffic::RecordedWrite::summary).collect();
+        // A write is recorded with its response, which can arrive after the test has seen the cluster go.
+        let writes = wait::until("the recorded removal of the finalizer", async || {
+            let writes: Vec<String> =
+                operator.traffic.writes().iter().map(crate::traffic::RecordedWrite::summary).collect();
+            let mut of_deletion = writes.iter().skip_while(|write| *write != "DELETE statefulsets/pg");
+            let is_recorded = of_deletion.any(|write| write == "PATCH postgresclusters/pg");
+            if is_recorded { Ok(writes) } else { Err(writes) }
+        })
+        .await;
         let position = |what: &str| writes.iter().position(|write| write == what);
         let set = position("DELETE statefulsets/pg").expect("the StatefulSet goes");
         assert_eq!(
