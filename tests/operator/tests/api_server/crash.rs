@@ -75,7 +75,9 @@ async fn wait_until_all_gone(world: &OperatorWorld) {
             for object in world.all(&kind).await {
                 let metadata = &object["metadata"];
                 let ours = metadata["labels"][names::labels::CLUSTER] == "pg" || kind == world::CLUSTER;
-                if ours && (!metadata["ownerReferences"].is_null() || kind == world::CLUSTER) {
+                // A deleted claim has no owner, and stays until Kubernetes has removed its finalizer.
+                let goes = !metadata["ownerReferences"].is_null() || !metadata["deletionTimestamp"].is_null();
+                if ours && (goes || kind == world::CLUSTER) {
                     left.push(format!("{} {}", kind.kind, metadata["name"]));
                 }
             }
