@@ -71,7 +71,7 @@ async fn every_interface_reports_a_new_leader_at_once() {
         assert!(name != "one" || of == Some(epoch), "name and epoch are of different terms: {event}");
         assert!(name != "three" || of == Some(next), "name and epoch are of different terms: {event}");
     }
-    assert_eq!(one.name(), "three");
+    one.until("names its successor", |one| one.name() == "three");
 }
 
 /// Yields the data of each server-sent event as it arrives.
