@@ -302,6 +302,8 @@ fn has_expected_roles(state: &Value, leader: &str, standby: Option<&str>) -> boo
             && member["promise"]["record"] == true
             && member["promise"]["epoch"] == true
             && member["files"]["pg_hba.conf"].as_str().is_some_and(|it| it.contains("trust"))
+            // A task writes this note some time after the member has begun to serve.
+            && member["files"]["state"].as_array().is_some_and(|names| names.contains(&json!("collations.json")))
     };
     state["record"]["electorates"] == json!([{"leader": leader, "members": standbys, "acks": acks}])
         && state["record"]["leader"]["name"] == leader
