@@ -25,7 +25,6 @@ const OPTIONS: &str = "SELECT concat_ws(' ', getdatabaseencoding(), rolcreatedb,
                         WHERE rolname = 'shop' AND datname = 'shop' AND extname = 'hstore'";
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
-    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     cluster.start_both().await?;
 
     let database = WantedDatabase {
@@ -65,6 +64,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> anyhow::Result<()> {
     drop(session);
 
     cluster.member("pg-0").kill();
+    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     cluster.wait_for_roles("the failover", "pg-1", None).await?;
     let kept = json!([{"uid": "d", "digest": "1"}, {"uid": "r", "digest": "1", "otherPassword": true}]);
     until("the new leader's report", || reports(cluster, "pg-1", &kept)).await?;

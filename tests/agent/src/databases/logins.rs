@@ -66,7 +66,7 @@ async fn expect(
 
 pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     let access = json!({"hba": ["hostnossl all all 127.0.0.0/8 trust"]});
-    cluster.change_settings(&json!({"postgres": access, "failover": {"detectionMs": 2000}}));
+    cluster.change_settings(&json!({"postgres": access}));
     cluster.start_both().await?;
     let mut wanted = list_of(&["a", "b"]);
     let (name, owner) = ("cards".to_owned(), "a".to_owned());
@@ -105,8 +105,10 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     // The next leader gets a list that lacks the other role, but is not complete.
     let mut incomplete = list_of(&[]);
     incomplete.namespaces.get_or_insert_default().incomplete = true;
+    cluster.wait_for_roles("a standby that can take over", "pg-0", Some("pg-1")).await?;
     cluster.member("pg-0").kill();
     request_objects(cluster, &incomplete, "third");
+    cluster.change_settings(&json!({"failover": {"detectionMs": 2000}}));
     cluster.wait_for_roles("the failover", "pg-1", None).await?;
     expect(cluster, "pg-1", ("app", "app"), true).await?;
     ensure!(login(cluster, "pg-1", ("a", ""), "app").await.is_err(), "the new leader lets team a in");
