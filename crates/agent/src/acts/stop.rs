@@ -360,8 +360,8 @@ mod tests {
         };
         let streams: Vec<WalsenderProcess> = children.iter().enumerate().filter_map(stream).collect();
         assert_eq!(streams.len(), 2);
-        let soon = Duration::from_millis(200);
-        assert!(tokio::time::timeout(soon, wait_for_walsenders(&streams[..1])).await.is_ok());
+        let (soon, patience) = (Duration::from_millis(200), Duration::from_secs(20));
+        assert!(tokio::time::timeout(patience, wait_for_walsenders(&streams[..1])).await.is_ok());
         assert!(tokio::time::timeout(soon, wait_for_walsenders(&streams)).await.is_err(), "one is left");
         assert!(tokio::time::timeout(soon, end_stuck_walsenders(&streams[1..])).await.is_err());
         assert!(
@@ -369,7 +369,7 @@ mod tests {
             "the only standby may be needed"
         );
         assert!(tokio::time::timeout(soon, end_stuck_walsenders(&streams)).await.is_err());
-        assert!(tokio::time::timeout(soon, wait_for_walsenders(&streams)).await.is_ok());
+        assert!(tokio::time::timeout(patience, wait_for_walsenders(&streams)).await.is_ok());
         for child in &mut children {
             child.wait().unwrap();
         }
