@@ -187,7 +187,11 @@ cp "archive/$1" "$2" 2> /dev/null
         let home = tempfile::tempdir().unwrap();
         let (home, size) = (home.path(), SegmentSize::new(1 << 20).unwrap());
         let name = |number: u64| size.file_name(ha::Timeline(1), Lsn(number << 20));
-        let archive = |number| std::fs::write(home.join("archive").join(name(number)), name(number)).unwrap();
+        // A running fetch must not find a file that is still empty.
+        let archive = |number| {
+            std::fs::write(home.join("new"), name(number)).unwrap();
+            std::fs::rename(home.join("new"), home.join("archive").join(name(number))).unwrap();
+        };
         std::fs::create_dir(home.join("archive")).unwrap();
         (1..=3).for_each(archive);
         let left_by_crash = home.join("pg_wal/fetching.1");
