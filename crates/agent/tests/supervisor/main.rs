@@ -182,6 +182,7 @@ fn a_pod_that_ends_lets_the_agent_switch_over() {
     pod.wait_for_postgres();
     pod.signal(Signal::TERM);
     assert_eq!(pod.wait_for_exit(4 * SECOND), Some(0));
+    pod.eventually("the log is read", 10 * SECOND, |pod| pod.logged("the agent has finished") > 0);
     let clean_exit = |line: &serde_json::Value| {
         line["message"] == "the postmaster ended" && line["exit"] == "exit status 0"
     };
@@ -203,8 +204,10 @@ fn timed_the_pod_ends_within_the_grace_period_if_agent_and_postgres_ignore_the_r
     pod.signal(Signal::TERM);
     assert_eq!(pod.wait_for_exit(4 * SECOND), Some(0));
     assert!(asked.elapsed() < 2 * SECOND, "{:?}", asked.elapsed());
+    let immediate_stop = "no clean stop within the time limit: immediate stop";
+    pod.eventually("the log is read", 10 * SECOND, |pod| pod.logged(immediate_stop) > 0);
     assert_eq!(pod.logged("no switchover within the time limit: fast stop"), 1);
-    assert_eq!(pod.logged("no clean stop within the time limit: immediate stop"), 1);
+    assert_eq!(pod.logged(immediate_stop), 1);
     assert!(all_dead(&pod.pids()));
 }
 
