@@ -99,15 +99,14 @@ mod tests {
     #[test]
     fn work_takes_as_long_as_on_a_slow_disk() {
         let began = Instant::now();
-        let mut copy = std::process::Command::new("dd")
-            .args(["if=/dev/zero", "of=/dev/null", "bs=4k", "count=50000", "status=none"])
-            .spawn()
-            .unwrap();
+        // The shell stops itself, so `dd` starts only with the throttle's SIGCONT.
+        let script = "kill -STOP $$; exec dd if=/dev/zero of=/dev/null bs=4k count=50000 status=none";
+        let mut copy = std::process::Command::new("sh").args(["-c", script]).spawn().unwrap();
         let throttle = Throttle::process(i32::try_from(copy.id()).unwrap(), 100 << 20);
         assert!(copy.wait().unwrap().success());
         drop(throttle);
         // `dd` reads 200 MB and writes 200 MB, which takes about 4 s at 100 MiB/s. The test demands
-        // only 1 s, because some of that I/O happens before the throttle starts.
+        // only 1 s, because no pause follows the last burst.
         assert!(began.elapsed() > Duration::from_secs(1), "{:?}", began.elapsed());
     }
 }
