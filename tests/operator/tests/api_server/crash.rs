@@ -1,10 +1,10 @@
 //! Crashes the operator right after one of its writes, before the response arrives, and lets a new operator
-//! continue. Each run picks a different write. The final state must equal that of a run without a crash.
+//! continue. The final state must equal that of a run without a crash.
 //!
 //! Fails if a decision depends on the operator's in-memory state, if a repeated write is refused, or if the
 //! record is created after the first volume.
 
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant};
 
 use api::names;
 use futures::future::join_all;
@@ -114,7 +114,7 @@ async fn run_with_crash(action: UserAction, writes: Option<usize>) -> (Dump, Opt
     (dump(&world).await, None)
 }
 
-/// Crashes after one write, which the clock's minute selects, or with `MATRIARCH_EVERY_STEP` after each in turn.
+/// Crashes after half of the writes, or with `MATRIARCH_EVERY_STEP` after each in turn.
 async fn crash_at_writes(action: UserAction) {
     let (wanted, all_writes) = run_with_crash(action, None).await;
     let all_writes = all_writes.expect("the operator has not crashed");
@@ -127,9 +127,8 @@ async fn crash_at_writes(action: UserAction) {
         undisturbed.is_some()
     };
     if std::env::var_os("MATRIARCH_EVERY_STEP").is_none() {
-        let minutes = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs() / 60;
         // The number of writes varies, so the chosen one may not come.
-        for writes in (1..=usize::try_from(minutes).unwrap() % all_writes.len() + 1).rev() {
+        for writes in (1..=all_writes.len().div_ceil(2)).rev() {
             if !ends_undisturbed(writes).await {
                 return;
             }

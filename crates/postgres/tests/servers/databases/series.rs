@@ -46,13 +46,9 @@ async fn check_seed(one: &PgMember, session: &Session, seed: u64) -> Vec<model::
 each_major!(rights_depend_only_on_the_last_manifests, async |lab| {
     let one = trusting(&lab).await;
     let session = one.session().await;
-    let begun = Instant::now();
-    let mut count = 0;
-    for seed in (0..2000).take_while(|_| begun.elapsed() < Duration::from_secs(30)) {
+    for seed in 0..8 {
         check_seed(&one, &session, seed).await;
-        count += 1;
     }
-    println!("{count} series have passed");
 });
 
 each_major!(long_rights_depend_only_on_the_last_manifests_in_2000_series, async |lab| {
