@@ -33,6 +33,7 @@ mod pools;
 mod proxy;
 mod released;
 mod renewal;
+mod reported;
 mod requests;
 mod restore;
 mod rotation;
