@@ -11,5 +11,6 @@ mod queries;
 mod restore;
 mod silence;
 mod site;
+mod status;
 mod unreadable;
 mod upgrade;

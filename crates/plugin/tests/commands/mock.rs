@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::symlink;
-use std::process::Command;
+use std::process::{Command, ExitStatus};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
@@ -104,9 +104,16 @@ impl Mock {
         }
     }
 
-    /// Runs the plugin, and returns all that it has printed. Its kubectl only prints its arguments.
+    /// Runs the plugin, asserts its exit code and some of its words, and returns all that it has printed.
     #[track_caller]
     pub(crate) fn expect(&self, code: i32, command: &str, words: &str) -> String {
+        let (status, text) = self.run(command);
+        assert!(status.code() == Some(code) && text.contains(words), "{status}: {text}");
+        text
+    }
+
+    /// Runs the plugin, and returns all that it has printed. Its kubectl only prints its arguments.
+    pub(crate) fn run(&self, command: &str) -> (ExitStatus, String) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let config = json!({"current-context": "a", "contexts": [{"name": "a", "context": {"cluster": "a"}}],
             "clusters": [{"name": "a", "cluster": {"server": format!("http://{}", listener.local_addr().unwrap())}}]});
@@ -123,9 +130,7 @@ impl Mock {
         let mut plugin = Command::new(env!("CARGO_BIN_EXE_kubectl-matriarch"));
         plugin.current_dir(&directory).env_clear().env("PATH", directory.path()).env("KUBECONFIG", "config");
         let output = plugin.args(command.split(' ')).output().unwrap();
-        let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-        assert!(output.status.code() == Some(code) && text.contains(words), "{}: {text}", output.status);
-        text
+        (output.status, String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
     }
 
     fn answer(&self, mut stream: &TcpStream) -> io::Result<()> {
