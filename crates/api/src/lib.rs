@@ -14,6 +14,7 @@ pub mod agent_revision;
 pub mod agent_status;
 pub mod backups;
 pub mod cluster;
+#[path = "health/kinds.rs"]
 pub mod conditions;
 mod crd;
 pub mod cron;
