@@ -46,7 +46,10 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     ensure!(!files.is_empty(), "the generator printed no definition");
     files.extend(subchart_files()?);
-    files.push((reference_page("conditions"), constants::conditions_page(&api_source("health/kinds.rs")?)?));
+    files.push((
+        reference_page("conditions"),
+        constants::conditions_page(&api_source("health/kinds.rs")?, &api_source("health/reasons.rs")?)?,
+    ));
     files.push((
         reference_page("labels"),
         constants::labels_page(&(api_source("names/labels.rs")? + &api_source("names.rs")?))?,

@@ -14,13 +14,12 @@ pub mod agent_revision;
 pub mod agent_status;
 pub mod backups;
 pub mod cluster;
-#[path = "health/kinds.rs"]
-pub mod conditions;
 mod crd;
 pub mod cron;
 pub mod databases;
 pub mod diverged_wal;
 mod duration;
+pub mod health;
 mod import;
 pub mod major_upgrade;
 pub mod member_pod;

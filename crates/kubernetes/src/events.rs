@@ -37,10 +37,17 @@ impl EventRecorder {
 
     /// Sends an Event about the object `on`. `reason` and `action` are constants in PascalCase. The note is
     /// truncated to 1 kB.
-    pub async fn publish<K>(&self, on: &K, severity: Severity, reason: &str, action: &str, note: &str)
-    where
+    pub async fn publish<K>(
+        &self,
+        on: &K,
+        severity: Severity,
+        reason: impl Into<&'static str>,
+        action: &str,
+        note: &str,
+    ) where
         K: Resource<DynamicType = ()>,
     {
+        let reason: &str = reason.into();
         let event = Event {
             type_: match severity {
                 Severity::Normal => EventType::Normal,

@@ -13,7 +13,6 @@ pub mod client;
 // The plugin is also built for macOS, which lacks this clock.
 #[cfg(target_os = "linux")]
 pub mod clock;
-pub mod conditions;
 pub mod delete;
 pub mod endpoint_slices;
 pub mod events;

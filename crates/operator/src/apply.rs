@@ -2,7 +2,7 @@
 //!
 //! The step consists of duties, each with a result of its own. The module `duties` says which needs which.
 
-use api::{conditions::reasons, names};
+use api::{health::Reason, names};
 use futures::TryFutureExt as _;
 use k8s_openapi::api::core::v1::ConfigMap;
 
@@ -56,7 +56,7 @@ pub struct ApplyOutcome {
     /// What was written instead of the desired members, because the API server refuses a template or a pod.
     pub members_after_refusal: Option<DesiredMembers>,
     /// Reason and message for the condition `SpecValid`, if a user must correct something.
-    pub refusal: Option<(&'static str, String)>,
+    pub refusal: Option<(Reason, String)>,
     /// Why an object of the session proxy cannot be written.
     pub proxy_problem: Option<String>,
     /// Why the dry run of the writes that end the pause of a major upgrade fails.
@@ -129,7 +129,7 @@ impl ApplyOutcome {
             // Nothing else would show that a quota or a policy forbids the write.
             _ => error
                 .refusal()
-                .or_else(|| error.is_lasting().then(|| (reasons::OBJECT_REFUSED, error.message()))),
+                .or_else(|| error.is_lasting().then(|| (Reason::ObjectRefused, error.message()))),
         });
         self.refusal = refusal.or(self.refusal.take());
         let of_proxy =

@@ -7,7 +7,7 @@ use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use api::{
     Origin, PostgresCluster,
-    conditions::reasons,
+    health::Reason,
     requests::{Request as _, Switchover},
 };
 use futures::{TryFutureExt as _, future::BoxFuture};
@@ -132,7 +132,7 @@ fn schedule_next(
         || replay.iter().any(|refusal| matches!(refusal, ReplayRefusal::Future { .. }))
         || !results.observed.facts.missing_in_any_pool().is_empty();
     let is_refused_by_kubernetes =
-        results.refusal.as_ref().is_some_and(|(reason, _)| *reason != reasons::REFUSED)
+        results.refusal.as_ref().is_some_and(|(reason, _)| *reason != Reason::Refused)
             || !results.observed.objects.pools.taken.is_empty();
     let names_certificate = results.observed.cluster.spec.tls.is_some();
     let has_unwatched_origin = match results.observed.cluster.spec.bootstrap.origin() {

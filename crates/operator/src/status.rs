@@ -6,17 +6,13 @@
 
 use api::{
     Phase, PodCheck, PostgresCluster, PostgresClusterStatus,
-    conditions::{reasons, types},
+    health::{Kind, Need, Reason, WantedCondition, merge},
     names,
     names::DEFAULT_POOL,
 };
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use kubernetes::{
-    CallError, Calls, FieldManager,
-    conditions::{WantedCondition, merge},
-    events::EventRecorder,
-};
+use kubernetes::{CallError, Calls, FieldManager, events::EventRecorder};
 
 use crate::{
     apply::ApplyOutcome,
@@ -88,7 +84,7 @@ pub async fn report_status(
 /// clusters are created at once, because their first reconciliations then wait in a queue.
 pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(), CallError> {
     let message = "the operator is about to check the spec and create the cluster's objects";
-    let ready = WantedCondition::new(types::READY, false, reasons::INITIALISING, message);
+    let ready = WantedCondition::new(Kind::Ready, false, Reason::Initialising, message);
     let status = PostgresClusterStatus {
         phase: Some(Phase::Initialising),
         requests: requests::of_new_cluster(cluster),
@@ -101,16 +97,16 @@ pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(
 /// Refuses a cluster that cannot be parsed. The operator does not observe its members, so `Ready` is unknown.
 pub async fn report_unreadable(calls: &Calls, outline: &PostgresCluster, why: &str) -> Result<(), CallError> {
     let mut status = outline.status.as_ref().map_or_default(operators_part);
-    let refused = |type_, is_true| WantedCondition::new(type_, is_true, reasons::REFUSED, why);
+    let refused = |type_, is_true| WantedCondition::new(type_, is_true, Reason::Refused, why);
     let wanted = vec![
-        WantedCondition { status: None, ..refused(types::READY, false) },
-        refused(types::SPEC_VALID, false),
-        refused(types::STALLED, true),
+        WantedCondition { status: None, ..refused(Kind::Ready, false) },
+        refused(Kind::SpecValid, false),
+        refused(Kind::Stalled, true),
     ];
     let new = merge(&status.conditions, wanted, outline.metadata.generation, Timestamp::now());
     status
         .conditions
-        .retain(|old| old.type_ != types::RECONCILING && new.iter().all(|it| it.type_ != old.type_));
+        .retain(|old| old.type_ != Kind::Reconciling && new.iter().all(|it| it.type_ != old.type_));
     status.conditions.extend(new);
     status.observed_generation = outline.metadata.generation;
     if differs(outline.status.as_ref(), &status) {
@@ -123,26 +119,11 @@ pub async fn report_unreadable(calls: &Calls, outline: &PostgresCluster, why: &s
 pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str) -> Result<(), CallError> {
     let mut status = cluster.status.as_ref().map_or_default(operators_part);
     let wanted = vec![
-        WantedCondition::new(types::READY, false, reasons::DELETING, why),
-        WantedCondition::new(types::PROGRESSING, true, reasons::DELETING, why),
+        WantedCondition::new(Kind::Ready, false, Reason::Deleting, why),
+        WantedCondition::new(Kind::Progressing, true, Reason::Deleting, why),
     ];
     let new = merge(&status.conditions, wanted, cluster.metadata.generation, Timestamp::now());
-    let outdated = [
-        types::READY,
-        types::PROGRESSING,
-        types::RECONCILING,
-        types::STALLED,
-        types::DEGRADED,
-        types::QUORUM_AVAILABLE,
-        types::VOLUME_FAULTY,
-        types::NODE_SHARED,
-        types::SURVIVES_ZONE_LOSS,
-        types::LOGICAL_SLOTS_PROTECTED,
-        types::PROXY_READY,
-        types::PROXY_OUTDATED,
-        types::STANDBY_SITE_CURRENT,
-    ];
-    status.conditions.retain(|condition| !outdated.contains(&condition.type_.as_str()));
+    status.conditions.retain(|it| !it.type_.parse().is_ok_and(|kind: Kind| kind.needs(Need::Undeleted)));
     status.conditions.extend(new);
     (status.phase, status.ready_instances) = (Some(Phase::Updating), Some(0));
     if differs(cluster.status.as_ref(), &status) {

@@ -1,6 +1,6 @@
 //! Reads members, pods and conditions out of objects, without any call.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::{self, labels};
 use api::{MemberStatus, PoolRole, PostgresCluster, member_pod};
 use k8s_openapi::api::core::v1::Pod;
@@ -40,16 +40,16 @@ pub(crate) fn status<'a>(cluster: &'a PostgresCluster, member: &str) -> Option<&
     cluster.status.as_ref()?.members.iter().find(|it| it.name == member)
 }
 
-pub(crate) fn has_status(cluster: &PostgresCluster, type_: &str, status: &str) -> bool {
+pub(crate) fn has_status(cluster: &PostgresCluster, type_: Kind, status: &str) -> bool {
     cluster.condition(type_).is_some_and(|it| it.status == status)
 }
 
 /// Clients can also write while `Ready` only objects to the data. Those reasons never go away by themselves.
 pub(crate) fn accepts_writes(cluster: &PostgresCluster) -> bool {
-    let other_data = [reasons::RESTORE_SKIPPED, reasons::IMPORT_INCOMPLETE];
+    let other_data = [Reason::RestoreSkipped, Reason::ImportIncomplete];
     cluster
-        .condition(types::READY)
-        .is_some_and(|it| it.status == "True" || other_data.contains(&it.reason.as_str()))
+        .condition(Kind::Ready)
+        .is_some_and(|it| it.status == "True" || other_data.iter().any(|reason| it.reason == *reason))
 }
 
 /// Whether the cluster has no data yet, and is to import it.

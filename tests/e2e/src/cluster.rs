@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use api::health::Kind;
 use api::names;
 use api::requests::{Request as _, Switchover};
 use jiff::Timestamp;
@@ -168,7 +169,7 @@ impl Cluster {
     pub(crate) async fn wait_for_condition(
         &self,
         world: &E2eWorld,
-        type_: &str,
+        type_: Kind,
         is_expected: impl Fn(&Condition) -> bool,
     ) -> Result<Condition> {
         let is_reached = |seen: &ClusterSnapshot| seen.condition(type_).is_some_and(&is_expected);
@@ -179,7 +180,7 @@ impl Cluster {
     }
 
     /// Waits until the condition of this type is missing or not `True`.
-    pub(crate) async fn wait_until_cleared(&self, world: &E2eWorld, type_: &str) -> Result<()> {
+    pub(crate) async fn wait_until_cleared(&self, world: &E2eWorld, type_: Kind) -> Result<()> {
         let problem = |seen: &ClusterSnapshot| {
             seen.condition(type_).filter(|it| it.status == "True").map(|it| it.message.clone())
         };

@@ -4,6 +4,7 @@
 use std::fmt;
 
 use anyhow::{Context, Result, ensure};
+use api::health::Kind;
 use api::names::{self, labels};
 use api::{MemberStatus, PoolRole, PostgresClusterStatus};
 use ha::Record;
@@ -120,7 +121,7 @@ impl ClusterSnapshot {
         self.cluster.as_ref()?.status.as_ref()
     }
 
-    pub(crate) fn condition(&self, type_: &str) -> Option<&Condition> {
+    pub(crate) fn condition(&self, type_: Kind) -> Option<&Condition> {
         self.status()?.conditions.iter().find(|condition| condition.type_ == type_)
     }
 

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;
+use api::health::Kind;
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Api, DeleteParams, Patch, PatchParams};
 use serde_json::{Value, json};
@@ -61,7 +62,7 @@ pub(crate) async fn connect_verified(world: &E2eWorld, cluster: &Cluster, option
 pub(crate) async fn expect_condition(
     world: &E2eWorld,
     cluster: &Cluster,
-    type_: &str,
+    type_: Kind,
     status: &str,
     words: &str,
 ) -> Result<()> {

@@ -1,4 +1,4 @@
-//! Renders the documented string constants of `crates/api` as pages of the reference.
+//! Renders the documented string constants and enums of `crates/api` as pages of the reference.
 
 use std::fmt::Write as _;
 
@@ -6,12 +6,11 @@ use anyhow::{Context, Result, ensure};
 
 use super::markdown::{GENERATED, cell, code};
 
-pub(super) fn conditions_page(source: &str) -> Result<String> {
-    let (types, reasons) = source.split_once("pub mod reasons").context("the reasons have moved")?;
+pub(super) fn conditions_page(kinds: &str, reasons: &str) -> Result<String> {
     Ok(format!(
         "{GENERATED}\n# Condition types and reasons\n\n[Conditions](../conditions.md) says what to do about each.\n\n## Types\n\n{}\n## Reasons of conditions and Events\n\n{}",
-        table("type", &constants(types))?,
-        table("reason", &constants(reasons))?
+        table("type", &variants(kinds, "Kind")?)?,
+        table("reason", &variants(reasons, "Reason")?)?
     ))
 }
 
@@ -30,6 +29,18 @@ struct Constant<'a> {
 }
 
 fn constants(source: &str) -> Vec<Constant<'_>> {
+    documented(source, |line| line.strip_prefix("pub const ")?.strip_suffix("\";")?.split_once(": &str = \""))
+}
+
+/// The variants of the enum `name`. The value of each is its name.
+fn variants<'a>(source: &'a str, name: &str) -> Result<Vec<Constant<'a>>> {
+    let body = source.split_once(&format!("pub enum {name} {{")).and_then(|(_, rest)| rest.split_once("\n}"));
+    let (body, _) = body.with_context(|| format!("the enum {name} has moved"))?;
+    Ok(documented(body, |line| line.strip_suffix(',').filter(|_| !line.starts_with("//")).map(|it| (it, it))))
+}
+
+/// Finds the lines from which `parse` takes a name and a value, each with the doc comment above it.
+fn documented(source: &str, parse: fn(&str) -> Option<(&str, &str)>) -> Vec<Constant<'_>> {
     let (mut found, mut comment) = (Vec::new(), String::new());
     for line in source.lines().map(str::trim) {
         if let Some(text) = line.strip_prefix("///") {
@@ -37,8 +48,7 @@ fn constants(source: &str) -> Vec<Constant<'_>> {
             continue;
         }
         let comment = std::mem::take(&mut comment);
-        let definition = line.strip_prefix("pub const ").and_then(|rest| rest.strip_suffix("\";"));
-        if let Some((name, value)) = definition.and_then(|rest| rest.split_once(": &str = \"")) {
+        if let Some((name, value)) = parse(line) {
             found.push(Constant { name, value, comment });
         }
     }
@@ -81,6 +91,15 @@ fn without_rule_numbers(comment: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn variants_are_listed_with_their_comments() {
+        let kinds = "pub enum Kind {\n    /// Up (K1).\n    Ready,\n}\npub enum Need {\n    /// No.\n    Running,\n}\n";
+        let reasons = "pub enum Reason {\n    // A group,\n    #[serde(other)]\n    /// One,\n    /// two.\n    Unknown,\n}\n";
+        let page = conditions_page(kinds, reasons).unwrap();
+        assert!(page.contains("|---|\n| `Ready` | Up. |\n\n"), "{page}");
+        assert!(page.ends_with("|---|\n| `Unknown` | One, two. |\n"), "{page}");
+    }
 
     #[test]
     fn keys_are_listed_with_their_comments_and_without_rule_numbers() {

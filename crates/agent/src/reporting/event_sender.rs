@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::PostgresCluster;
+use api::health::Reason;
 use ha::ServerActionKind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
@@ -41,16 +42,20 @@ impl EventSender {
     pub(crate) fn send_act_succeeded(&self, act: SlotAct, cluster_uid: &str) {
         let (reason, note) = match act {
             SlotAct::Protocol(kind) => match kind {
-                ServerActionKind::Initialise => ("Initialised", "created the first data directory"),
-                ServerActionKind::Promote => ("Promoted", "was promoted to primary"),
-                ServerActionKind::StartPrimary => ("Started", "started as primary"),
-                ServerActionKind::Clone => ("Cloned", "copied the leader's data"),
-                ServerActionKind::Rewind => ("Rewound", "rewound its data and follows the leader again"),
-                ServerActionKind::Reclone => {
-                    ("Rebuilt", "copied the leader's data again; diverged WAL is kept aside")
+                ServerActionKind::Initialise => (Reason::Initialised, "created the first data directory"),
+                ServerActionKind::Promote => (Reason::Promoted, "was promoted to primary"),
+                ServerActionKind::StartPrimary => (Reason::Started, "started as primary"),
+                ServerActionKind::Clone => (Reason::Cloned, "copied the leader's data"),
+                ServerActionKind::Rewind => {
+                    (Reason::Rewound, "rewound its data and follows the leader again")
                 }
-                ServerActionKind::RestoreCopy => ("Cloned", "restored a backup of the active site"),
-                ServerActionKind::Adopt => ("Converted", "took its files over to the new major version"),
+                ServerActionKind::Reclone => {
+                    (Reason::Rebuilt, "copied the leader's data again; diverged WAL is kept aside")
+                }
+                ServerActionKind::RestoreCopy => (Reason::Cloned, "restored a backup of the active site"),
+                ServerActionKind::Adopt => {
+                    (Reason::Converted, "took its files over to the new major version")
+                }
                 ServerActionKind::WipeUnrecorded
                 | ServerActionKind::StartStandby
                 | ServerActionKind::Follow
@@ -74,7 +79,7 @@ impl EventSender {
                 | ServerActionKind::DiscardConversion => return,
             },
             SlotAct::Upkeep(Upkeep::Restart) => {
-                ("Restarted", "restarted PostgreSQL for parameters that need it")
+                (Reason::Restarted, "restarted PostgreSQL for parameters that need it")
             }
             SlotAct::Upkeep(_) => return,
         };
@@ -87,10 +92,10 @@ impl EventSender {
         let what =
             if has_good { "keeps its last good parameters" } else { "cannot start with its parameters" };
         let note = format!("{} {what}: {why}", self.config.pod_name);
-        self.send(cluster_uid, Severity::Warning, "ParametersRefused", "configure", note);
+        self.send(cluster_uid, Severity::Warning, Reason::ParametersRefused, "configure", note);
     }
 
-    pub(crate) fn send_warning(&self, cluster_uid: &str, reason: &'static str, what: &str) {
+    pub(crate) fn send_warning(&self, cluster_uid: &str, reason: Reason, what: &str) {
         let note = format!("{}: {what}", self.config.pod_name);
         self.send(cluster_uid, Severity::Warning, reason, "inspect", note);
     }
@@ -98,13 +103,12 @@ impl EventSender {
     /// The action names the slot, because Events with the same reason and action are merged.
     pub(crate) fn send_slot_lost(&self, cluster_uid: &str, slot: &api::LogicalSlotStatus) {
         if let Some(note) = slot.describe_loss() {
-            let (reason, action) =
-                (api::conditions::reasons::LOGICAL_SLOT_LOST, format!("inspect {}", slot.name));
-            self.send(cluster_uid, Severity::Warning, reason, &action, note);
+            let action = format!("inspect {}", slot.name);
+            self.send(cluster_uid, Severity::Warning, Reason::LogicalSlotLost, &action, note);
         }
     }
 
-    fn send(&self, uid: &str, severity: Severity, reason: &'static str, action: &str, note: String) {
+    fn send(&self, uid: &str, severity: Severity, reason: Reason, action: &str, note: String) {
         let metadata = ObjectMeta {
             name: Some(self.config.cluster.clone()),
             namespace: Some(self.config.namespace.clone()),

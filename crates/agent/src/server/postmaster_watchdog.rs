@@ -23,6 +23,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::health::Reason;
 use ha::Instant;
 use postgres::Layout;
 use postgres::server::{ProbeResult, is_process_stopped, probe_connection};
@@ -104,7 +105,7 @@ async fn kill_unresponsive(server: &LocalServer, event_sender: &EventSender, pid
     tracing::error!(pid, what, "PostgreSQL accepts no new connections: all its processes are killed");
     if let Some(wanted) = server.cluster_config.get().settings {
         let note = format!("{what}: all processes of PostgreSQL were killed");
-        event_sender.send_warning(&wanted.cluster.uid, "NotAccepting", &note);
+        event_sender.send_warning(&wanted.cluster.uid, Reason::NotAccepting, &note);
     }
     // Wait without a timeout, because a process in uninterruptible sleep exits only when it wakes.
     if let Err(error) = server.postmaster.kill_all().await {

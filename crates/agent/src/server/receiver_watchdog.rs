@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use api::health::Reason;
 use postgres::command::process_work::ProcessWork;
 use postgres::server::Observation;
 
@@ -45,7 +46,7 @@ pub(crate) fn start(server: Arc<LocalServer>, event_sender: EventSender) {
                 if let Some(wanted) = server.cluster_config.get().settings {
                     let note = "the WAL receiver was stuck and was told to end, so that PostgreSQL starts another; \
                                 if this member does not stream soon, check its disk and its node";
-                    event_sender.send_warning(&wanted.cluster.uid, "WalReceiverStuck", note);
+                    event_sender.send_warning(&wanted.cluster.uid, Reason::WalReceiverStuck, note);
                 }
             }
         }

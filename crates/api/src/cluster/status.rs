@@ -13,11 +13,11 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use super::{BackupStatus, FailoverCode, ProblemCode, RefusalCode, RestoreDrillStatus, Restored, WalSwitch};
-use crate::{AgentRevision, databases::Applied, requests::RequestStatus};
+use crate::{AgentRevision, databases::Applied, health::Kind, requests::RequestStatus};
 
 impl crate::PostgresCluster {
     /// The condition of this type in the status.
-    pub fn condition(&self, type_: &str) -> Option<&Condition> {
+    pub fn condition(&self, type_: Kind) -> Option<&Condition> {
         self.status.as_ref()?.conditions.iter().find(|it| it.type_ == type_)
     }
 }

@@ -196,7 +196,7 @@ pub enum ObstacleCode {
 }
 
 impl ObstacleCode {
-    /// The reason of the condition `UpgradeBlocked`.
+    /// The name in the status.
     pub fn as_str(self) -> &'static str {
         self.into()
     }

@@ -1,6 +1,6 @@
 //! The errors of writing a cluster's objects to the API server.
 
-use api::{conditions::reasons, settings::SettingsError};
+use api::{health::Reason, settings::SettingsError};
 use kubernetes::{CallError, ErrorClass, Object};
 
 use crate::build::certificates::CertificateError;
@@ -98,20 +98,20 @@ impl ApplyError {
     }
 
     /// Reason and message for the condition `SpecValid`, if only a user can fix this error.
-    pub fn refusal(&self) -> Option<(&'static str, String)> {
+    pub fn refusal(&self) -> Option<(Reason, String)> {
         let class = self.call().map(CallError::class);
         let reason = match self {
-            Self::NameTaken { .. } | Self::LoginSecretTaken { .. } => reasons::NAME_TAKEN,
-            Self::NoImageVolumes => reasons::POD_TEMPLATE_REFUSED,
+            Self::NameTaken { .. } | Self::LoginSecretTaken { .. } => Reason::NameTaken,
+            Self::NoImageVolumes => Reason::PodTemplateRefused,
             Self::Certificates { .. }
             | Self::Finalizing { .. }
             | Self::LoadBalancerClass { .. }
-            | Self::BackupVolumeClass { .. } => reasons::OBJECT_REFUSED,
+            | Self::BackupVolumeClass { .. } => Reason::ObjectRefused,
             Self::StaleSlice { .. } | Self::DryRun { .. } => return None,
             Self::Grow { .. } | Self::AutoGrow { .. } if class == Some(ErrorClass::Denied) => {
-                reasons::OBJECT_REFUSED
+                Reason::ObjectRefused
             }
-            _ if class == Some(ErrorClass::Invalid) => reasons::OBJECT_REFUSED,
+            _ if class == Some(ErrorClass::Invalid) => Reason::ObjectRefused,
             _ => return None,
         };
         Some((reason, self.message()))

@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{conditions::reasons, major_upgrade::UpgradeSettings, names};
+use api::{health::Reason, major_upgrade::UpgradeSettings, names};
 use futures::TryFutureExt as _;
 use k8s_openapi::api::core::v1::Service;
 use kube::ResourceExt as _;
@@ -75,7 +75,7 @@ async fn check_members(
             "Kubernetes refuses the pods that the spec asks for, the running ones stay as they are: {why}; {}",
             advise(why)
         );
-        outcome.refusal = Some((reasons::POD_TEMPLATE_REFUSED, message));
+        outcome.refusal = Some((Reason::PodTemplateRefused, message));
     }
     outcome.members_after_refusal =
         Box::pin(dry_run::revise_members(calls, observed, desired, refusal.as_ref())).await;

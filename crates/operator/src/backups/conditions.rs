@@ -3,10 +3,9 @@
 use api::{
     PostgresBackup,
     backups::{BackupPhase, PostgresBackupStatus},
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition, merge},
 };
 use jiff::Timestamp;
-use kubernetes::conditions::{WantedCondition, merge};
 
 /// Completes `status`, which is about to replace that of `object`.
 pub(super) fn with_conditions(
@@ -15,21 +14,21 @@ pub(super) fn with_conditions(
     now: Timestamp,
 ) -> PostgresBackupStatus {
     let Some(phase) = status.phase else { return status };
-    let condition = |type_: &str, is_true, reason: &str, otherwise: &str| {
+    let condition = |type_, is_true, reason, otherwise: &str| {
         WantedCondition::new(type_, is_true, reason, status.message.as_deref().unwrap_or(otherwise))
     };
-    let failed = |type_, is_true| condition(type_, is_true, reasons::FAILED, "the backup has failed");
+    let failed = |type_, is_true| condition(type_, is_true, Reason::Failed, "the backup has failed");
     let wanted = match phase {
         BackupPhase::Pending => {
-            vec![condition(types::READY, false, reasons::PENDING, "the backup has not started")]
+            vec![condition(Kind::Ready, false, Reason::Pending, "the backup has not started")]
         }
         BackupPhase::Running => {
-            vec![condition(types::READY, false, reasons::RUNNING, "the backup is being made")]
+            vec![condition(Kind::Ready, false, Reason::Running, "the backup is being made")]
         }
         BackupPhase::Completed => {
-            vec![condition(types::READY, true, reasons::COMPLETED, "the backup is complete")]
+            vec![condition(Kind::Ready, true, Reason::Completed, "the backup is complete")]
         }
-        BackupPhase::Failed => vec![failed(types::READY, false), failed(types::STALLED, true)],
+        BackupPhase::Failed => vec![failed(Kind::Ready, false), failed(Kind::Stalled, true)],
         // With a false `Ready`, an old request that is still in Git would hold up every later release.
         BackupPhase::Expired => Vec::new(),
     };
@@ -43,8 +42,8 @@ pub(super) fn with_conditions(
 pub(super) fn refused(object: &PostgresBackup, why: String, now: Timestamp) -> PostgresBackupStatus {
     let (before, observed_generation) =
         (object.status.clone().unwrap_or_default(), object.metadata.generation);
-    let wanted = [(types::READY, false), (types::STALLED, true)]
-        .map(|(type_, is_true)| WantedCondition::new(type_, is_true, reasons::REFUSED, &why));
+    let wanted = [(Kind::Ready, false), (Kind::Stalled, true)]
+        .map(|(type_, is_true)| WantedCondition::new(type_, is_true, Reason::Refused, &why));
     let conditions = merge(&before.conditions, wanted.into(), observed_generation, now);
     PostgresBackupStatus { observed_generation, conditions, message: Some(why), ..before }
 }

@@ -9,7 +9,7 @@ mod temporary;
 
 use std::time::Duration;
 
-use api::{PostgresCluster, RestoreDrillStatus, conditions::reasons, names, trial_restore};
+use api::{PostgresCluster, RestoreDrillStatus, health::Reason, names, trial_restore};
 use jiff::Timestamp;
 use k8s_openapi::api::{
     coordination::v1::Lease,
@@ -154,12 +154,12 @@ async fn report_result(context: &BackupsContext, cluster: &PostgresCluster, stat
     if let Some(error) = &last.error {
         tracing::warn!(namespace, cluster = name, error, "a restore drill has failed");
         let note = format!("the backups could not be restored: {error}");
-        let reason = reasons::RESTORE_DRILL_FAILED;
+        let reason = Reason::RestoreDrillFailed;
         context.events.publish(cluster, Severity::Warning, reason, "RestoreDrill", &note).await;
     } else {
         tracing::info!(namespace, cluster = name, "a restore drill has passed");
         let note = "all that was archived was restored into a temporary cluster, and every check held";
-        let reason = reasons::RESTORE_DRILL_PASSED;
+        let reason = Reason::RestoreDrillPassed;
         context.events.publish(cluster, Severity::Normal, reason, "RestoreDrill", note).await;
     }
 }

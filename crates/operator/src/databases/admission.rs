@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use api::{
     PostgresCluster,
-    conditions::reasons,
     databases::{Applied, Kind, Namespaces},
+    health::Reason,
     names,
 };
 use kube::ResourceExt as _;
@@ -117,14 +117,14 @@ fn no_room(cluster: &PostgresCluster, resource: &Resource) -> ResourceRefusal {
     let (name, kind) = (cluster.name_any(), resource.kind.name());
     if resource.is_deleted() {
         let message = format!("the cluster {name} drops this {kind} after those of other deleted resources");
-        return ResourceRefusal::new(reasons::WAITING, message);
+        return ResourceRefusal::new(Reason::Waiting, message);
     }
     let message = format!(
         "the cluster {name} has room for {} roles and databases from resources, and this namespace has used its share; delete \
          some, which drops the data of those with deletionPolicy Delete, or make this {kind} by SQL",
         Applied::MOST
     );
-    ResourceRefusal::new(reasons::REFUSED, message)
+    ResourceRefusal::new(Reason::Refused, message)
 }
 
 /// Maps each requested name to the resource that requested it first.
@@ -135,14 +135,14 @@ impl<'a> RequestedNames<'a> {
     /// Records the name that the resource requests. Refuses the resource if the cluster does not allow its
     /// namespace, or if the name is invalid, reserved or taken.
     fn check(&mut self, cluster: &PostgresCluster, resource: &'a Resource) -> Result<(), ResourceRefusal> {
-        let refused = |message| Err(ResourceRefusal::new(reasons::REFUSED, message));
+        let refused = |message| Err(ResourceRefusal::new(Reason::Refused, message));
         let (kind, name, namespace) = (resource.kind, resource.name.as_str(), resource.namespace());
         let cluster_name = cluster.name_any();
         if !is_allowed(cluster, resource) {
             let message = format!(
                 "the cluster {cluster_name} does not allow the namespace {namespace}; add it to spec.databaseNamespaces there"
             );
-            return Err(ResourceRefusal::new(reasons::NAMESPACE_NOT_ALLOWED, message));
+            return Err(ResourceRefusal::new(Reason::NamespaceNotAllowed, message));
         }
         if let Some(why) = kind.refusal(name) {
             return Err(ResourceRefusal::of_invalid_spec(why));

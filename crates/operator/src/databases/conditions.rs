@@ -1,11 +1,10 @@
 //! The status of a PostgresRole or PostgresDatabase.
 
 use api::{
-    conditions::{reasons, types},
-    databases::{Applied, Kind, ObjectStatus},
+    databases::{self, Applied, ObjectStatus},
+    health::{Kind, Reason, WantedCondition, merge},
 };
 use jiff::Timestamp;
-use kubernetes::conditions::{WantedCondition, merge};
 
 use super::resource::{Resource, ResourceRefusal};
 
@@ -47,7 +46,7 @@ pub(super) fn status(
         ResourceOutcome::Refused(refusal) => {
             let mut wanted = vec![ready(false, refusal.reason, refusal.message.clone())];
             if refusal.is_final {
-                wanted.push(WantedCondition::new(types::STALLED, true, refusal.reason, &refusal.message));
+                wanted.push(WantedCondition::new(Kind::Stalled, true, refusal.reason, &refusal.message));
             }
             (None, wanted)
         }
@@ -60,13 +59,13 @@ pub(super) fn status(
                 }
                 None => (None, vec![waiting(resource, cluster, *awaited)]),
                 Some(applied @ Applied { error: Some(error), .. }) => {
-                    let refused = ready(false, reasons::REFUSED_BY_POSTGRESQL, error.clone());
+                    let refused = ready(false, Reason::RefusedByPostgreSQL, error.clone());
                     (Some(digest.clone()), [refused].into_iter().chain(rights_differ(applied)).collect())
                 }
                 Some(applied) => {
                     let mut wanted = vec![ready(
                         true,
-                        reasons::APPLIED,
+                        Reason::Applied,
                         created_message(resource, secret.as_deref(), applied),
                     )];
                     wanted.extend_from_slice(hints);
@@ -75,7 +74,7 @@ pub(super) fn status(
                         wanted.push(other_password(name, secret.as_deref().unwrap_or_default()));
                     }
                     if let Some(why) = &applied.unexpected_role {
-                        let (type_, reason) = (types::ROLE_OF_OTHER_NAMESPACE, reasons::KEPT_FROM_BEFORE);
+                        let (type_, reason) = (Kind::RoleOfOtherNamespace, Reason::KeptFromBefore);
                         wanted.push(WantedCondition::new(type_, true, reason, why));
                     }
                     (Some(digest.clone()), wanted)
@@ -84,7 +83,7 @@ pub(super) fn status(
         }
     };
     if resource.is_deleted() && resource.drops {
-        for condition in wanted.iter_mut().filter(|condition| condition.type_ == types::READY) {
+        for condition in wanted.iter_mut().filter(|condition| condition.type_ == Kind::Ready) {
             condition.message = deletion_waits(resource, &condition.message);
         }
     }
@@ -92,19 +91,19 @@ pub(super) fn status(
     ObjectStatus { observed_generation, secret, reported, conditions }
 }
 
-fn ready(status: bool, reason: &'static str, message: String) -> WantedCondition {
-    WantedCondition::new(types::READY, status, reason, message)
+fn ready(status: bool, reason: Reason, message: String) -> WantedCondition {
+    WantedCondition::new(Kind::Ready, status, reason, message)
 }
 
 fn rights_differ(applied: &Applied) -> Option<WantedCondition> {
     let differences = applied.differences.as_ref()?;
-    Some(WantedCondition::new(types::RIGHTS_DIFFER, true, reasons::KEPT_FROM_BEFORE, differences))
+    Some(WantedCondition::new(Kind::RightsDiffer, true, Reason::KeptFromBefore, differences))
 }
 
 fn created_message(resource: &Resource, secret: Option<&str>, applied: &Applied) -> String {
     let (kind, name) = (resource.kind.name(), &resource.name);
     match (resource.kind, secret, &applied.in_extensions) {
-        (Kind::Role, Some(secret), _) => {
+        (databases::Kind::Role, Some(secret), _) => {
             format!("the {kind} {name:?} exists; applications connect with the Secret {secret}")
         }
         (_, _, Some(names)) => format!("the {kind} {name:?} exists; its schema extensions has {names}"),
@@ -131,7 +130,7 @@ fn waiting(resource: &Resource, cluster: &str, awaited: Awaited) -> WantedCondit
              or change the {kind} at the active site"
         ),
     };
-    ready(false, reasons::WAITING, message)
+    ready(false, Reason::Waiting, message)
 }
 
 fn other_password(role: &str, secret: &str) -> WantedCondition {
@@ -140,5 +139,5 @@ fn other_password(role: &str, secret: &str) -> WantedCondition {
          {secret} may not log in. For a password, write the role's password, or a new one, under the key password of a Secret, \
          and name that in spec.passwordSecret; to unlock the role, run ALTER ROLE {role:?} LOGIN VALID UNTIL 'infinity'"
     );
-    WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message)
+    WantedCondition::new(Kind::PasswordsDiffer, true, Reason::ChangedBySql, message)
 }

@@ -3,7 +3,7 @@
 
 use std::{collections::HashMap, time::Duration};
 
-use api::conditions::reasons;
+use api::health::Reason;
 use kubernetes::{CallError, ErrorClass};
 
 use super::resource::{Resource, ResourceRefusal};
@@ -90,5 +90,5 @@ impl Failure {
 
 fn refusal_of(step: &str, error: &CallError) -> ResourceRefusal {
     let message = format!("the operator cannot {step}, and keeps trying: {}", error.message());
-    ResourceRefusal::new(reasons::OBJECT_REFUSED, message)
+    ResourceRefusal::new(Reason::ObjectRefused, message)
 }

@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use api::{PostgresRole, conditions::reasons, names, names::labels};
+use api::{PostgresRole, health::Reason, names, names::labels};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
 use postgres::catalog::scram::Verifier;
@@ -47,7 +47,7 @@ pub(super) fn check_owner(role: &PostgresRole, there: Option<&Secret>) -> Result
          spec.passwordSecret",
         other.name_any()
     );
-    Err(ResourceRefusal::new(reasons::NAME_TAKEN, message))
+    Err(ResourceRefusal::new(Reason::NameTaken, message))
 }
 
 /// Refuses the role if `spec.secretTemplate` has a key by which the operator recognizes or manages its objects.
@@ -72,7 +72,7 @@ pub(super) fn check_password(there: &Secret) -> Result<(), ResourceRefusal> {
         "the key password of the Secret {} is not UTF-8; store it again as UTF-8, or remove the key to get a generated password",
         there.name_any()
     );
-    Err(ResourceRefusal::new(reasons::PASSWORD_MISSING, message))
+    Err(ResourceRefusal::new(Reason::PasswordMissing, message))
 }
 
 /// The database that the role's Secret names.
@@ -143,7 +143,7 @@ pub(super) fn user_password(
     secret: Option<&Secret>,
 ) -> Result<String, ResourceRefusal> {
     read_password(name, key, secret)
-        .map_err(|why| ResourceRefusal::new(reasons::PASSWORD_MISSING, why.describe("passwordSecret")))
+        .map_err(|why| ResourceRefusal::new(Reason::PasswordMissing, why.describe("passwordSecret")))
 }
 
 /// Whether the existing Secret has every wanted entry, label and annotation. It may have others too,

@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, time::Duration};
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
-    conditions::{reasons, types},
     databases::{ClusterReference, Kind},
+    health::{self, Reason},
     names::{self, labels},
 };
 use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
@@ -40,8 +40,6 @@ const USER_PASSWORD_INTERVAL: Duration = Duration::from_secs(60);
 const MISSING_RIGHTS_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_INTERVAL: Duration = Duration::from_secs(600);
 const FINALIZER_STEP: &str = "change the finalizer";
-/// The reason of the Event about an object that stays despite `deletionPolicy: Delete`.
-const NOT_DROPPED: &str = "NotDropped";
 
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -134,13 +132,13 @@ impl Round<'_> {
         databases.retain(|database| !released.contains(&database.uid().unwrap_or_default()));
         let all = resources(&roles, &databases);
         if is_cluster_deleted {
-            self.refuse_all(&all, reasons::DELETING, format!("the cluster {name} is being deleted")).await;
+            self.refuse_all(&all, Reason::Deleting, format!("the cluster {name} is being deleted")).await;
             return Ok(Some(Action::await_change()));
         }
         if cluster.spec.paused {
             let why =
                 format!("the cluster {name} is paused, so nothing is changed in it; unset its spec.paused");
-            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::PAUSED, why)).await;
+            self.report_postponed(cluster, &all, ResourceRefusal::new(Reason::Paused, why)).await;
             return Ok(Some(Action::await_change()));
         }
         let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
@@ -148,7 +146,7 @@ impl Round<'_> {
             let why = format!(
                 "the cluster {name} is held, so nothing is changed in it; see its condition AgentOutdated"
             );
-            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::AGENT_TOO_OLD, why)).await;
+            self.report_postponed(cluster, &all, ResourceRefusal::new(Reason::AgentTooOld, why)).await;
             return Ok(Some(Action::requeue(IDLE_INTERVAL)));
         }
         unreadable.retain(|it| cluster.spec.database_namespaces.contains(it));
@@ -165,14 +163,14 @@ impl Round<'_> {
                  databases in it",
                 secret.name_any()
             );
-            self.refuse_all(&all, reasons::NAME_TAKEN, why).await;
+            self.refuse_all(&all, Reason::NameTaken, why).await;
             return Ok(Some(Action::requeue(IDLE_INTERVAL)));
         }
         let app = calls.get::<Secret>(namespace, &names::app_secret(name)).await?;
         let address = app.and_then(|app| ClusterAddress::from_app_secret(&app, &cluster.spec));
         let Some(address) = address.filter(|_| pinned.is_some()) else {
             let why = format!("the cluster {name} is not set up yet; its conditions say what it waits for");
-            self.report_postponed(cluster, &all, ResourceRefusal::new(reasons::WAITING, why)).await;
+            self.report_postponed(cluster, &all, ResourceRefusal::new(Reason::Waiting, why)).await;
             return Ok(Some(Action::requeue(SHORT_INTERVAL)));
         };
 
@@ -245,7 +243,10 @@ impl Round<'_> {
                     resource.namespace(),
                     resource.object_name()
                 );
-                self.context.events.publish(cluster, Severity::Normal, NOT_DROPPED, "Release", &note).await;
+                self.context
+                    .events
+                    .publish(cluster, Severity::Normal, Reason::NotDropped, "Release", &note)
+                    .await;
             }
         }
         kept.iter().map(|(resource, _)| resource.uid().to_owned()).collect()
@@ -277,7 +278,7 @@ impl Round<'_> {
     /// status.
     async fn report_postponed(&mut self, cluster: &PostgresCluster, all: &[Resource], why: ResourceRefusal) {
         for resource in all {
-            let ready = resource.status.conditions.iter().find(|it| it.type_ == types::READY);
+            let ready = resource.status.conditions.iter().find(|it| it.type_ == health::Kind::Ready);
             let is_reported = ready.is_some_and(|it| it.observed_generation == resource.metadata.generation);
             if resource.is_deleted() || (!is_reported && is_allowed(cluster, resource)) {
                 self.report(resource, resource.status.secret.clone(), ResourceOutcome::Refused(why.clone()))
@@ -294,7 +295,7 @@ impl Round<'_> {
             which.join(", "),
             self.cluster
         );
-        let reason = reasons::NAMESPACE_NOT_READABLE;
+        let reason = Reason::NamespaceNotReadable;
         self.context.events.publish(cluster, Severity::Warning, reason, "ReadResources", &why).await;
     }
 
@@ -311,7 +312,7 @@ impl Round<'_> {
         let (deleted, kept): (Vec<_>, Vec<_>) =
             resources(&roles, &databases).into_iter().partition(Resource::is_deleted);
         self.remove_finalizers(&deleted).await;
-        self.refuse_all(&kept, reasons::CLUSTER_NOT_FOUND, why).await;
+        self.refuse_all(&kept, Reason::ClusterNotFound, why).await;
         Ok(())
     }
 
@@ -326,7 +327,7 @@ impl Round<'_> {
         }
     }
 
-    async fn refuse_all(&mut self, resources: &[Resource], reason: &'static str, why: String) {
+    async fn refuse_all(&mut self, resources: &[Resource], reason: Reason, why: String) {
         for resource in resources {
             self.report(resource, None, ResourceOutcome::Refused(ResourceRefusal::new(reason, &why))).await;
         }

@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
-    conditions::{reasons, types},
     databases::{FORMAT, Mark, WantedDatabase, WantedObjects},
+    health::{Kind, Reason, WantedCondition},
 };
-use kubernetes::{Calls, conditions::WantedCondition};
+use kubernetes::Calls;
 
 use super::{
     admission,
@@ -128,7 +128,7 @@ fn undeclared_database(
          logins with the Secret fail: make that PostgresDatabase, or name another database in spec.database"
     );
     (role.spec.login && !is_declared)
-        .then(|| WantedCondition::new(types::DATABASE_DECLARED, false, reasons::NO_SUCH_RESOURCE, message))
+        .then(|| WantedCondition::new(Kind::DatabaseDeclared, false, Reason::NoSuchResource, message))
 }
 
 fn unchecked_database(
@@ -224,6 +224,6 @@ fn owner_of(
             "spec.owner: there is no PostgresRole for {owner:?} in this namespace; make one, since the cluster is in another \
              namespace"
         );
-        ResourceRefusal::new(reasons::REFUSED, message)
+        ResourceRefusal::new(Reason::Refused, message)
     })
 }

@@ -3,6 +3,7 @@
 use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
     databases::{Applied, ClusterReference, DeletionPolicy, Kind, ObjectStatus, PostgresRoleSpec},
+    health::Reason,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::ResourceExt as _;
@@ -84,14 +85,14 @@ fn is_foreign(metadata: &ObjectMeta, cluster: &ClusterReference) -> bool {
 /// Why a resource is not forwarded to the leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct ResourceRefusal {
-    pub(super) reason: &'static str,
+    pub(super) reason: Reason,
     pub(super) message: String,
     /// Whether only a change of this resource helps. Other refusals end when another object of a release arrives.
     pub(super) is_final: bool,
 }
 
 impl ResourceRefusal {
-    pub(super) fn new(reason: &'static str, message: impl Into<String>) -> Self {
+    pub(super) fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into(), is_final: false }
     }
 
@@ -104,6 +105,6 @@ impl ResourceRefusal {
     }
 
     pub(super) fn of_invalid_spec(message: impl Into<String>) -> Self {
-        Self { is_final: true, ..Self::new(api::conditions::reasons::REFUSED, message) }
+        Self { is_final: true, ..Self::new(Reason::Refused, message) }
     }
 }

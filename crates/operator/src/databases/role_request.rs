@@ -6,12 +6,12 @@
 
 use api::{
     PostgresCluster, PostgresRole,
-    conditions::reasons,
     databases::{ComingPassword, Mark, WantedPassword, WantedRole, group_refusal},
+    health::{Reason, WantedCondition},
     names,
 };
 use k8s_openapi::api::core::v1::Secret;
-use kubernetes::{Calls, FieldManager, conditions::WantedCondition};
+use kubernetes::{Calls, FieldManager};
 use postgres::catalog::scram::Verifier;
 
 use super::{
@@ -173,8 +173,7 @@ impl RoleRequest<'_> {
     ) -> Result<Option<Secret>, ResourceRefusal> {
         let read = calls.get::<Secret>(self.resource.namespace(), name);
         let secret = failures.attempt(self.resource, "read a Secret of the role", read).await;
-        secret
-            .ok_or_else(|| ResourceRefusal::new(reasons::WAITING, format!("the Secret {name} was not read")))
+        secret.ok_or_else(|| ResourceRefusal::new(Reason::Waiting, format!("the Secret {name} was not read")))
     }
 
     fn check_groups(&self) -> Result<(), ResourceRefusal> {

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use api::{
     PoolRole, PostgresClusterSpec,
-    conditions::{reasons, types},
+    health::{Kind, Reason},
     major_upgrade::{MajorUpgrade, UpgradeStep},
     names::{self, labels},
     settings::Replay,
@@ -165,8 +165,8 @@ fn stage_after_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> Upg
     let is_analysed = status.and_then(|it| it.upgrade_report.as_ref()?.finished) == Some(target.to);
     let awaits_backup = observed
         .cluster
-        .condition(types::BACKUP_HEALTHY)
-        .is_some_and(|it| [reasons::FIRST_BACKUP, reasons::UNKNOWN].contains(&it.reason.as_str()));
+        .condition(Kind::BackupHealthy)
+        .is_some_and(|it| it.reason == Reason::FirstBackup || it.reason == Reason::Unknown);
     match observed.reported_step(target) {
         // The conditions beside an earlier step may be from before the commit.
         Some(UpgradeStep::Done) if !awaits_backup => UpgradeStage::RemovingNext,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     PostgresCluster,
-    conditions::types,
+    health::Kind,
     names::{self, labels},
 };
 use k8s_openapi::api::{
@@ -65,7 +65,7 @@ pub(super) async fn read(
         let slices = [IpFamily::V4, IpFamily::V6].map(|family| slices.get(&slice_name(service, family)));
         slices.into_iter().flatten().filter(|_| !is_renamed).collect::<Vec<_>>()
     });
-    let was_reported = cluster.condition(types::PROXY_READY).is_some();
+    let was_reported = cluster.condition(Kind::ProxyReady).is_some();
     if cluster.spec.proxy.is_none() && slices.iter().all(Vec::is_empty) && !was_reported {
         return Ok(None);
     }

@@ -2,7 +2,7 @@
 //!
 //! Members refuse such a record. Deleting its Lease turns it into a lost record, which is then rebuilt.
 
-use api::{conditions::reasons, names};
+use api::{health::Reason, names};
 use futures::future::join_all;
 use ha::{Kept, MemberName, Record};
 use kube::ResourceExt as _;
@@ -62,7 +62,7 @@ async fn ask_unless_confirmed(
     let is_whole =
         facts.leadership.accepts_writes() && facts.in_any_electorate.iter().all(|pod| facts.is_ready(pod));
     let was_outdated =
-        cluster.status.iter().flat_map(|it| &it.conditions).any(|it| it.reason == reasons::RECORD_OUTDATED);
+        cluster.status.iter().flat_map(|it| &it.conditions).any(|it| it.reason == Reason::RecordOutdated);
     if let Some(leader) = record.leader.as_ref().filter(|_| is_whole && !was_outdated)
         && let Some(address) = addresses.get(&leader.name)
         && ask(&leader.name, *address).await.is_ok_and(|kept| kept.confirm(record).is_ok())

@@ -2,7 +2,7 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
-use api::{PostgresCluster, conditions::reasons, names};
+use api::{PostgresCluster, health::Reason, names};
 use kube::{ResourceExt as _, runtime::controller::Action};
 use kubernetes::{
     ErrorClass,
@@ -138,10 +138,7 @@ pub(super) async fn check_record(
             let note = format!(
                 "the record (Lease) was gone; it was put back as write {generation} of epoch {epoch}, the newest that any of all {members} members keeps"
             );
-            context
-                .events
-                .publish(cluster, Severity::Normal, reasons::RECORD_REBUILT, "Rebuild", &note)
-                .await;
+            context.events.publish(cluster, Severity::Normal, Reason::RecordRebuilt, "Rebuild", &note).await;
             Ok(ControlFlow::Break(Action::requeue(Duration::ZERO)))
         }
     }
@@ -166,7 +163,7 @@ pub(super) async fn check_record_age(
             let note = format!(
                 "{why}; the operator has deleted it, and rebuilds it from the members' copies; if etcd was restored, apply your current manifests"
             );
-            let reason = reasons::RECORD_OUTDATED;
+            let reason = Reason::RecordOutdated;
             context.events.publish(&observed.cluster, Severity::Warning, reason, "Delete", &note).await;
             ControlFlow::Break(Action::requeue(Duration::ZERO))
         }

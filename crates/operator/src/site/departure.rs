@@ -4,10 +4,9 @@
 //! repositories tell it of its successor. So the members keep what their settings had, until the record says
 //! that a leader has looked there.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason, WantedCondition};
 use api::site::{Site, SiteRemoval};
 use api::{Backup, Repository, Store};
-use kubernetes::conditions::WantedCondition;
 
 use crate::dereference::ObservedCluster;
 use crate::validate::cluster::ValidatedCluster;
@@ -97,7 +96,7 @@ pub(crate) fn condition(observed: &ObservedCluster, is_spec_accepted: bool) -> O
          has not taken over; {wait}",
         pending.site.partner
     );
-    Some(WantedCondition::new(types::STANDBY_SITE_CURRENT, false, reasons::LEAVING_GROUP, message))
+    Some(WantedCondition::new(Kind::StandbySiteCurrent, false, Reason::LeavingGroup, message))
 }
 
 fn explain_wait(observed: &ObservedCluster, pending: &PendingDeparture) -> String {

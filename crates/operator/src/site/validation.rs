@@ -1,7 +1,7 @@
 //! Refuses the specs with which two sites could not follow each other.
 
 use api::PostgresClusterSpec;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::site::Site;
 use ha::site::SiteRecord;
 use kube::ResourceExt as _;
@@ -64,8 +64,8 @@ pub(crate) fn check(observed: &ObservedCluster, data_version: Option<i32>) -> Re
 /// major upgrade, or make the site leave its group. Call this last, so that it hides no other refusal.
 pub(crate) fn check_after_takeover(observed: &ObservedCluster, data_version: i32) -> Result<(), SiteMistake> {
     let cluster = &observed.cluster;
-    let was_refused = cluster.condition(types::SPEC_VALID).is_some_and(|it| {
-        it.reason == reasons::REFUSED && it.observed_generation == cluster.metadata.generation
+    let was_refused = cluster.condition(Kind::SpecValid).is_some_and(|it| {
+        it.reason == Reason::Refused && it.observed_generation == cluster.metadata.generation
     });
     let is_site = observed.objects.member_settings().is_some_and(|settings| settings.site.is_some());
     let may_have_taken_over = observed.objects.known_record().is_none()

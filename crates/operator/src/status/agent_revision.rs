@@ -2,21 +2,19 @@
 
 use api::{
     AgentRevision, PostgresCluster,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
     names,
 };
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::validate::hold::Hold;
 
 /// This condition exists only while a member may run an earlier revision.
 pub(super) fn agent_outdated(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
-    let outdated =
-        |reason, message: String| WantedCondition::new(types::AGENT_OUTDATED, true, reason, message);
+    let outdated = |reason, message: String| WantedCondition::new(Kind::AgentOutdated, true, reason, message);
     if let Some(hold) = &inputs.hold {
-        return Some(outdated(reasons::AGENT_TOO_OLD, describe_hold(hold)));
+        return Some(outdated(Reason::AgentTooOld, describe_hold(hold)));
     }
     let choices = inputs.choices.as_ref().filter(|it| it.oldest_agent() < AgentRevision::CURRENT)?;
     let (oldest, current) = (choices.oldest_agent(), AgentRevision::CURRENT);
@@ -28,7 +26,7 @@ pub(super) fn agent_outdated(inputs: &StatusInputs<'_>) -> Option<WantedConditio
         how_to_replace(&inputs.observed.cluster)
     };
     let message = format!("members have an agent of revision {oldest}, the operator's has {current}; {next}");
-    Some(outdated(reasons::OLDER_REVISION, message))
+    Some(outdated(Reason::OlderRevision, message))
 }
 
 pub(super) fn describe_hold(hold: &Hold) -> String {

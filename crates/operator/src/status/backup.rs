@@ -1,11 +1,10 @@
 //! Computes the conditions `BackupHealthy` and `ArchiveGap` from the leader's report on each repository.
 
 use api::backups::StoredBackup;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason, WantedCondition};
 use api::major_upgrade::UpgradeStep;
 use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use crate::dereference::ObservedCluster;
 
@@ -22,7 +21,7 @@ fn is_new(directory: &str, cluster: &PostgresCluster) -> bool {
     cluster.status.as_ref().is_some_and(|status| {
         status.backup.as_ref().is_some_and(|report| report.cluster_uid != directory)
             || status.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting)
-            || cluster.condition(types::BACKUP_HEALTHY).is_some_and(|it| it.reason == reasons::FIRST_BACKUP)
+            || cluster.condition(Kind::BackupHealthy).is_some_and(|it| it.reason == Reason::FirstBackup)
     })
 }
 
@@ -56,7 +55,7 @@ pub(super) fn conditions(
         findings.reduce(|all, next| format!("{all}; {next}"))
     };
     let gaps = collect(&|it| it.gap.as_ref().map(explain_gap));
-    let unhealthy = |reason, message| WantedCondition::new(types::BACKUP_HEALTHY, false, reason, message);
+    let unhealthy = |reason, message| WantedCondition::new(Kind::BackupHealthy, false, reason, message);
     let unarchived = |report: &RepositoryStatus| {
         cluster.current_stop().filter(|stop| stop.unarchived_in.contains(&report.name))?;
         Some(
@@ -64,17 +63,17 @@ pub(super) fn conditions(
         )
     };
     let healthy = if let Some(problems) = collect(&|it| unarchived(it).or_else(|| it.problem.clone())) {
-        unhealthy(reasons::BACKUP_FAILS, problems)
+        unhealthy(Reason::BackupFails, problems)
     } else if let Some(gaps) = gaps.clone() {
-        unhealthy(reasons::WAL_MISSING, gaps)
+        unhealthy(Reason::WalMissing, gaps)
     } else if let Some(behind) = collect(&|it| it.behind.then(|| BEHIND.to_owned())) {
-        unhealthy(reasons::ARCHIVE_BEHIND, behind)
+        unhealthy(Reason::ArchiveBehind, behind)
     } else if let Some(damage) = collect(&|it| explain_damage(it.backups.as_ref()?)) {
-        unhealthy(reasons::BACKUP_DAMAGED, damage)
+        unhealthy(Reason::BackupDamaged, damage)
     } else if let Some(unread) = collect(&|it| (it.backups.is_none() && !is_new).then(|| UNREAD.to_owned())) {
-        WantedCondition::unknown(types::BACKUP_HEALTHY, reasons::UNKNOWN, unread)
+        WantedCondition::unknown(Kind::BackupHealthy, Reason::Unknown, unread)
     } else if let Some(empty) = collect(&|it| it.last_backup.is_none().then(|| no_backup.to_owned())) {
-        unhealthy(reasons::FIRST_BACKUP, empty)
+        unhealthy(Reason::FirstBackup, empty)
     } else {
         let last = collect(&|it| {
             Some(format!(
@@ -82,9 +81,9 @@ pub(super) fn conditions(
                 it.last_backup.as_ref()?.finished_at.0
             ))
         });
-        WantedCondition::new(types::BACKUP_HEALTHY, true, reasons::BACKED_UP, last.unwrap_or_default())
+        WantedCondition::new(Kind::BackupHealthy, true, Reason::BackedUp, last.unwrap_or_default())
     };
-    let gap = gaps.map(|gaps| WantedCondition::new(types::ARCHIVE_GAP, true, reasons::WAL_MISSING, gaps));
+    let gap = gaps.map(|gaps| WantedCondition::new(Kind::ArchiveGap, true, Reason::WalMissing, gaps));
     std::iter::once(healthy).chain(gap).collect()
 }
 
@@ -152,9 +151,9 @@ mod tests {
     fn the_backups_before_a_major_upgrade_do_not_count() {
         let unread = json!({"lastBackup": null, "backups": null});
         for (directory, change, reason) in [
-            ("u", json!({}), reasons::FIRST_BACKUP),
-            ("u-18", json!({}), reasons::BACKED_UP),
-            ("u-18", unread, reasons::UNKNOWN),
+            ("u", json!({}), Reason::FirstBackup),
+            ("u-18", json!({}), Reason::BackedUp),
+            ("u-18", unread, Reason::Unknown),
         ] {
             let mut cluster = cluster_with(&change);
             cluster.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = directory.into();
@@ -170,19 +169,19 @@ mod tests {
             "restorableFrom": "2026-12-24T00:00:02Z", "size": 1, "storedSize": 1, "damaged": true,
         });
         for (change, expected) in [
-            (json!({"problem": "no bucket"}), &[reasons::BACKUP_FAILS][..]),
-            (json!({"problem": "no bucket", "gap": gap}), &[reasons::BACKUP_FAILS, reasons::WAL_MISSING]),
-            (json!({"gap": gap}), &[reasons::WAL_MISSING, reasons::WAL_MISSING]),
-            (json!({"behind": true}), &[reasons::ARCHIVE_BEHIND]),
-            (json!({"backups": [damaged]}), &[reasons::BACKUP_DAMAGED]),
-            (json!({"lastBackup": null}), &[reasons::FIRST_BACKUP]),
-            (json!({"lastBackup": null, "backups": null}), &[reasons::UNKNOWN]),
+            (json!({"problem": "no bucket"}), &[Reason::BackupFails][..]),
+            (json!({"problem": "no bucket", "gap": gap}), &[Reason::BackupFails, Reason::WalMissing]),
+            (json!({"gap": gap}), &[Reason::WalMissing, Reason::WalMissing]),
+            (json!({"behind": true}), &[Reason::ArchiveBehind]),
+            (json!({"backups": [damaged]}), &[Reason::BackupDamaged]),
+            (json!({"lastBackup": null}), &[Reason::FirstBackup]),
+            (json!({"lastBackup": null, "backups": null}), &[Reason::Unknown]),
         ] {
             let conditions = conditions_with(&change);
-            assert_eq!(conditions.iter().map(|it| &*it.reason).collect::<Vec<_>>(), expected, "{change}");
+            assert_eq!(conditions.iter().map(|it| it.reason).collect::<Vec<_>>(), expected, "{change}");
             assert!(conditions.iter().all(|it| it.message.starts_with("repository far: ")), "{conditions:?}");
         }
-        assert_eq!(conditions_with(&json!({}))[0].reason, reasons::BACKED_UP);
+        assert_eq!(conditions_with(&json!({}))[0].reason, Reason::BackedUp);
 
         let mut chain = [damaged.clone(), damaged];
         (chain[0]["standby"], chain[1]["type"]) = (json!("pg-2"), json!("incremental"));

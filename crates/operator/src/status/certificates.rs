@@ -1,9 +1,8 @@
 //! Computes the condition `CertificatesValid`.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason, WantedCondition};
 use jiff::Timestamp;
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::{
@@ -19,13 +18,13 @@ use crate::{
 
 pub(super) fn certificates_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     let ObservedCluster { cluster, objects, now, .. } = inputs.observed;
-    let invalid = |reason, why: String| WantedCondition::new(types::CERTIFICATES_VALID, false, reason, why);
+    let invalid = |reason, why: String| WantedCondition::new(Kind::CertificatesValid, false, reason, why);
     let secrets = &inputs.certificates.secrets;
     let server = secrets.server.as_ref();
     if let Some(tls) = &cluster.spec.tls
         && let Some(why) = foreign_certificate::find_refusal(&cluster.name_any(), tls, server, objects, *now)
     {
-        return invalid(reasons::CERTIFICATE_REFUSED, why);
+        return invalid(Reason::CertificateRefused, why);
     }
     let expiries = inputs.certificates.expiries();
     let needed = [("server", server), ("peer", secrets.peer.as_ref()), ("client", secrets.client.as_ref())];
@@ -35,20 +34,20 @@ pub(super) fn certificates_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     let expired = expiries.iter().filter(|it| it.validity.not_after <= *now).map(|it| it.certificate);
     let unusable: Vec<&str> = missing.map(|(name, _)| name).chain(expired).collect();
     if !unusable.is_empty() {
-        return invalid(reasons::OBJECT_REFUSED, format!("missing or expired: {}", unusable.join(", ")));
+        return invalid(Reason::ObjectRefused, format!("missing or expired: {}", unusable.join(", ")));
     }
     if let Some(why) = explain_overdue(&expiries, &cluster.name_any(), *now) {
         let rotation = inputs.rotation.as_ref().map(|state| format!("; meanwhile, {state}"));
-        return invalid(reasons::RENEWAL_OVERDUE, why + &rotation.unwrap_or_default());
+        return invalid(Reason::RenewalOverdue, why + &rotation.unwrap_or_default());
     }
     if let Some(rotation) = &inputs.rotation {
-        return WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::ROTATING, rotation.clone());
+        return WantedCondition::new(Kind::CertificatesValid, true, Reason::Rotating, rotation.clone());
     }
     let dns_names = &cluster.spec.services.dns_names;
     let uncovered = foreign_certificate::find_uncovered_hosts(server, objects.app.as_ref(), dns_names);
     let but = uncovered.map(|why| format!(", but {why}"));
     let message = format!("all certificates are valid{}", but.unwrap_or_default());
-    WantedCondition::new(types::CERTIFICATES_VALID, true, reasons::VALID, message)
+    WantedCondition::new(Kind::CertificatesValid, true, Reason::Valid, message)
 }
 
 fn explain_overdue(expiries: &[CertificateExpiry], cluster: &str, now: Timestamp) -> Option<String> {

@@ -2,10 +2,10 @@
 
 use api::{
     RefusalCode, WhenShort,
-    conditions::{reasons, types},
+    health::{Kind, Need, Reason, WantedCondition},
     parameters::hba,
 };
-use kubernetes::{conditions::WantedCondition, nodes::NodeLookup};
+use kubernetes::nodes::NodeLookup;
 
 use super::{
     agent_revision, backup, first_standby, image_conditions, import, inputs::StatusInputs, logical_slots,
@@ -61,24 +61,20 @@ pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
     all.extend(restored.and_then(restore::restored));
     let superuser = inputs.superuser.clone();
     all.extend(
-        superuser.map(|(reason, message)| {
-            WantedCondition::new(types::SUPERUSER_OVER_NETWORK, true, reason, message)
-        }),
+        superuser
+            .map(|(reason, message)| WantedCondition::new(Kind::SuperuserOverNetwork, true, reason, message)),
     );
     crate::site::conditions::amend(inputs.observed, &mut all);
     all.extend(crate::site::departure::condition(inputs.observed, inputs.choices.is_some()));
     if inputs.is_stopped() {
         // No member runs, so the conditions that depend on the members' last reports are out of date.
         let message = "spec.instances is 0, so no member runs; the data is kept, and a higher number starts the cluster";
-        let of_members = [types::READY, types::DEGRADED, types::QUORUM_AVAILABLE, types::BACKUP_HEALTHY];
         // WAL that the stop left unarchived stays so.
         let lacks_wal =
             inputs.observed.cluster.current_stop().is_some_and(|stop| !stop.unarchived_in.is_empty());
-        let is_outdated = |it: &WantedCondition| !(lacks_wal && it.reason == reasons::BACKUP_FAILS);
-        for type_ in of_members {
-            if let Some(condition) = all.iter_mut().find(|it| it.type_ == type_ && is_outdated(it)) {
-                *condition = WantedCondition::new(type_, false, reasons::STOPPED, message);
-            }
+        let is_outdated = |it: &WantedCondition| !(lacks_wal && it.reason == Reason::BackupFails);
+        for condition in all.iter_mut().filter(|it| it.type_.needs(Need::Running) && is_outdated(it)) {
+            *condition = WantedCondition::new(condition.type_, false, Reason::Stopped, message);
         }
     }
     backup::key::amend(inputs, &mut all);
@@ -105,37 +101,37 @@ fn progressing(inputs: &StatusInputs<'_>) -> WantedCondition {
     let cluster = &inputs.observed.cluster;
     let (status, reason, message) = match &inputs.progress {
         _ if cluster.spec.paused => {
-            (false, reasons::PAUSED, "spec.paused is set: the operator only renews certificates")
+            (false, Reason::Paused, "spec.paused is set: the operator only renews certificates")
         }
         Progress::Settled if inputs.observed.facts.outdated_record.is_some() => {
-            (false, reasons::RECORD_OUTDATED, "no pod is replaced while the record is outdated; see Ready")
+            (false, Reason::RecordOutdated, "no pod is replaced while the record is outdated; see Ready")
         }
         Progress::Settled if inputs.hold.is_some() => {
-            (false, reasons::AGENT_TOO_OLD, "the cluster is held; see AgentOutdated")
+            (false, Reason::AgentTooOld, "the cluster is held; see AgentOutdated")
         }
         Progress::Settled => match (inputs.open_upgrade(), &inputs.postponed) {
-            (Some(why), _) => (false, reasons::UPGRADE_WAITS, why),
-            (None, Some(why)) => (false, reasons::SHADOW_HELD, why.as_str()),
-            (None, None) => (false, reasons::SETTLED, "everything is as the spec says"),
+            (Some(why), _) => (false, Reason::UpgradeWaits, why),
+            (None, Some(why)) => (false, Reason::ShadowHeld, why.as_str()),
+            (None, None) => (false, Reason::Settled, "everything is as the spec says"),
         },
-        Progress::Upgrading(what) => (true, reasons::UPGRADING, what.as_str()),
-        Progress::Scaling(what) => (true, reasons::SCALING, what.as_str()),
-        Progress::Rolling(what) => (true, reasons::ROLLING, what.as_str()),
-        Progress::Replacing(what) => (true, reasons::REPLACING, what.as_str()),
-        Progress::Restarting(what) => (true, reasons::RESTARTING, what.as_str()),
+        Progress::Upgrading(what) => (true, Reason::Upgrading, what.as_str()),
+        Progress::Scaling(what) => (true, Reason::Scaling, what.as_str()),
+        Progress::Rolling(what) => (true, Reason::Rolling, what.as_str()),
+        Progress::Replacing(what) => (true, Reason::Replacing, what.as_str()),
+        Progress::Restarting(what) => (true, Reason::Restarting, what.as_str()),
     };
-    WantedCondition::new(types::PROGRESSING, status, reason, message)
+    WantedCondition::new(Kind::Progressing, status, reason, message)
 }
 
 fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
     if inputs.is_stopping() {
         let message = "spec.instances is 0, so the members stop";
-        return WantedCondition::new(types::DEGRADED, false, reasons::STOPPED, message);
+        return WantedCondition::new(Kind::Degraded, false, Reason::Stopped, message);
     }
     let missing = inputs.observed.facts.missing_in_any_pool();
     if missing.is_empty() {
         if let Some(faulty) = volume_fault::volume_faulty(inputs) {
-            return WantedCondition::new(types::DEGRADED, true, reasons::VOLUME_FAULTY, faulty.message);
+            return WantedCondition::new(Kind::Degraded, true, Reason::VolumeFaulty, faulty.message);
         }
         if let Some(refused) = super::failover::token_refused(inputs) {
             return refused;
@@ -151,23 +147,18 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
                 "all members serve, but {side_cars}; see its log, or correct spec.podTemplate; meanwhile no disruption budget protects these pods"
             );
             let message = [vec![advice], troubled].concat().join("; also ");
-            return WantedCondition::new(types::DEGRADED, true, reasons::SIDE_CAR_NOT_READY, message);
+            return WantedCondition::new(Kind::Degraded, true, Reason::SideCarNotReady, message);
         }
         if let Some(why) = &inputs.successor_obstacle {
             let message =
                 [vec![format!("all members are ready, but {why}")], troubled].concat().join("; also ");
-            return WantedCondition::new(types::DEGRADED, true, reasons::REPLACEMENT_BLOCKED, message);
+            return WantedCondition::new(Kind::Degraded, true, Reason::ReplacementBlocked, message);
         }
         if troubled.is_empty() {
-            return WantedCondition::new(
-                types::DEGRADED,
-                false,
-                reasons::ALL_HEALTHY,
-                "all members are ready",
-            );
+            return WantedCondition::new(Kind::Degraded, false, Reason::AllHealthy, "all members are ready");
         }
         let message = format!("all members are ready, but: {}", troubled.join(", "));
-        return WantedCondition::new(types::DEGRADED, true, reasons::MEMBER_PROBLEM, message);
+        return WantedCondition::new(Kind::Degraded, true, Reason::MemberProblem, message);
     }
     let described: Vec<String> = missing
         .iter()
@@ -181,7 +172,7 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         })
         .collect();
     let message = format!("not ready: {}", described.join(", "));
-    WantedCondition::new(types::DEGRADED, true, reasons::MEMBERS_MISSING, message)
+    WantedCondition::new(Kind::Degraded, true, Reason::MembersMissing, message)
 }
 
 /// Kubernetes keeps a deleted claim while its pod exists, so the data can be saved if somebody learns of it.
@@ -204,15 +195,11 @@ pub(super) fn problem(inputs: &StatusInputs<'_>, pod: &str) -> Option<String> {
 pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
     let (facts, record) = (&inputs.observed.facts, inputs.observed.objects.known_record());
     let Some(current) = record.and_then(ha::Record::current_electorate) else {
-        return WantedCondition::unknown(
-            types::QUORUM_AVAILABLE,
-            reasons::UNKNOWN,
-            "there is no primary yet",
-        );
+        return WantedCondition::unknown(Kind::QuorumAvailable, Reason::Unknown, "there is no primary yet");
     };
     if first_standby::is_on_its_way(inputs) {
         let message = "the first standbys are being made";
-        return WantedCondition::new(types::QUORUM_AVAILABLE, false, reasons::INITIALISING, message);
+        return WantedCondition::new(Kind::QuorumAvailable, false, Reason::Initialising, message);
     }
     let (has_quorum, message) = if record.is_some_and(ha::Record::has_lease) {
         let ready = facts.in_current_electorate.iter().filter(|pod| facts.is_ready(pod)).count();
@@ -241,15 +228,15 @@ pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {
             _ => (ready >= needed, message),
         }
     };
-    let reason = if has_quorum { reasons::QUORUM } else { reasons::NO_QUORUM };
-    WantedCondition::new(types::QUORUM_AVAILABLE, has_quorum, reason, message)
+    let reason = if has_quorum { Reason::Quorum } else { Reason::NoQuorum };
+    WantedCondition::new(Kind::QuorumAvailable, has_quorum, reason, message)
 }
 
 fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     let of_pools = pools::find_refusal(inputs.observed);
     let no = |reason, message: String| {
         let more = of_pools.as_ref().map_or_default(|(_, why)| format!("; also, {why}"));
-        WantedCondition::new(types::SPEC_VALID, false, reason, message + &more)
+        WantedCondition::new(Kind::SpecValid, false, reason, message + &more)
     };
     match (&inputs.refusal, refused_parameters(inputs)) {
         (None, Some((pod, (code, why)))) => {
@@ -259,17 +246,17 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             if code == RefusalCode::Parameters && inputs.observed.facts.is_passive(pod) {
                 message.push_str(" or the parameters of its pool");
             }
-            no(reasons::PARAMETERS_REFUSED, message)
+            no(Reason::ParametersRefused, message)
         }
         (None, None) => {
             if let Some(why) = logical_slots::find_remaining(&inputs.observed.cluster) {
-                return no(reasons::SLOTS_REMAIN, why);
+                return no(Reason::SlotsRemain, why);
             }
             if let Some((reason, why)) = &of_pools {
-                return WantedCondition::new(types::SPEC_VALID, false, *reason, why.clone());
+                return WantedCondition::new(Kind::SpecValid, false, *reason, why.clone());
             }
             if let Some(why) = passwords::find_missing(inputs.observed) {
-                return no(reasons::PASSWORD_MISSING, why);
+                return no(Reason::PasswordMissing, why);
             }
             let nodes = inputs.observed.objects.nodes.iter().filter_map(|(name, node)| match node {
                 NodeLookup::Known(node) => Some((name.as_str(), node.allocatable_memory.as_deref()?)),
@@ -303,7 +290,7 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             } else {
                 format!("the spec is accepted, but {}", warnings.join("; and "))
             };
-            WantedCondition::new(types::SPEC_VALID, true, reasons::ACCEPTED, message)
+            WantedCondition::new(Kind::SpecValid, true, Reason::Accepted, message)
         }
         (Some((reason, message)), _) => no(*reason, message.clone()),
     }
@@ -407,9 +394,9 @@ fn halted(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
         None => "correct the spec, or write an image that works in spec.image if the operator's does not",
     };
     Some(WantedCondition::new(
-        types::ROLL_OUT_HALTED,
+        Kind::RollOutHalted,
         true,
-        reasons::FIRST_MEMBER_UNHEALTHY,
+        Reason::FirstMemberUnhealthy,
         format!(
             "the change was taken back because its first member did not come up: {why}; {correct}; to try the same again, change the annotation {}",
             api::names::labels::RESTARTED_AT
@@ -422,15 +409,10 @@ fn pending_restart(inputs: &StatusInputs<'_>) -> WantedCondition {
     let waiting = members.filter(|(_, member)| member.pending_restart == Some(true));
     let waiting: Vec<&str> = waiting.map(|(pod, _)| pod.as_str()).collect();
     if waiting.is_empty() {
-        WantedCondition::new(
-            types::PENDING_RESTART,
-            false,
-            reasons::SETTLED,
-            "no parameter waits for a restart",
-        )
+        WantedCondition::new(Kind::PendingRestart, false, Reason::Settled, "no parameter waits for a restart")
     } else {
         let message = format!("parameters wait for a restart of {}", waiting.join(", "));
-        WantedCondition::new(types::PENDING_RESTART, true, reasons::RESTARTING, message)
+        WantedCondition::new(Kind::PendingRestart, true, Reason::Restarting, message)
     }
 }
 
@@ -455,11 +437,11 @@ fn diverged(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
     if kept.is_empty() {
         let message = "no member keeps diverged WAL";
-        return WantedCondition::new(types::DIVERGED_MEMBER, false, reasons::NOTHING_KEPT, message);
+        return WantedCondition::new(Kind::DivergedMember, false, Reason::NothingKept, message);
     }
     let message = format!(
         "WAL that the leader's history lacks may hold commits: {}; look at it with `kubectl matriarch diverged-wal MEMBER`, then delete it with --discard",
         kept.join(", ")
     );
-    WantedCondition::new(types::DIVERGED_MEMBER, true, reasons::DIVERGED_WAL_KEPT, message)
+    WantedCondition::new(Kind::DivergedMember, true, Reason::DivergedWalKept, message)
 }

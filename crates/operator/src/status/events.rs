@@ -2,7 +2,7 @@
 
 use api::{
     PostgresCluster, PostgresClusterStatus,
-    conditions::{reasons, types},
+    health::{Kind, Reason},
     requests::{Request as _, RequestState, RequestStatus},
     site::SitePromote,
 };
@@ -26,20 +26,18 @@ pub(super) async fn send_events(
     let Changes { record_created, deleted_pod, removed_selectors, .. } = &applied.changes;
     if let Some(completed) = &applied.rotation.completed {
         tracing::info!(cluster = %cluster.name_any(), completed, "certificate authority");
-        events.publish(cluster, Severity::Normal, reasons::ROTATING, "RotateAuthority", completed).await;
+        events.publish(cluster, Severity::Normal, Reason::Rotating, "RotateAuthority", completed).await;
     }
     if *record_created {
         let note = "the record (Lease) was created; the first primary is being made";
-        events.publish(cluster, Severity::Normal, reasons::INITIALISING, "Create", note).await;
+        events.publish(cluster, Severity::Normal, Reason::Initialising, "Create", note).await;
     }
     if applied.changes.default_proxy_removed {
         let note = format!(
             "spec.proxy was removed while it had default: true; the Secrets name the primary's Service again, and {} ends within five minutes; restart the applications that have read its name, or put spec.proxy back",
             api::names::proxy(&cluster.name_any())
         );
-        events
-            .publish(cluster, Severity::Warning, reasons::DEFAULT_PROXY_REMOVED, "RemoveProxy", &note)
-            .await;
+        events.publish(cluster, Severity::Warning, Reason::DefaultProxyRemoved, "RemoveProxy", &note).await;
     }
     report_secrets(events, cluster, &applied.changes).await;
     for service in removed_selectors {
@@ -47,58 +45,43 @@ pub(super) async fn send_events(
         let note = format!(
             "the Service {service} had a selector, which leads clients to any pod that it matches; the operator removed it, because the leader decides where {service} leads"
         );
-        events.publish(cluster, Severity::Warning, reasons::SELECTOR, "PutRight", &note).await;
+        events.publish(cluster, Severity::Warning, Reason::SelectorTakenAway, "PutRight", &note).await;
     }
     if !applied.changes.resized_claims.is_empty() {
         let each = applied.changes.resized_claims.iter().map(|(claim, size)| format!("{size} for {claim}"));
         let note = format!("the volume claims now ask for {}", each.collect::<Vec<_>>().join(", "));
-        events.publish(cluster, Severity::Normal, reasons::EXPANDING, "Resize", &note).await;
+        events.publish(cluster, Severity::Normal, Reason::Expanding, "Resize", &note).await;
     }
     if let Some(PodDeletion { pod, uid, why }) = deleted_pod {
         tracing::info!(cluster = %cluster.name_any(), pod, why, "deleted a pod");
         let note = format!("{pod} is replaced: {why}");
         let is_remount = status.faulty_volumes.iter().any(|it| it.member == *pod)
             && status.last_remount.as_ref().is_some_and(|it| it.pod_uid == *uid);
-        let reason = if is_remount { reasons::REMOUNTING } else { "MemberReplaced" };
+        let reason = if is_remount { Reason::Remounting } else { Reason::MemberReplaced };
         events.publish(cluster, Severity::Normal, reason, "RollOut", &note).await;
     }
-    for (type_, bad) in [
-        (types::SPEC_VALID, "False"),
-        (types::ROLL_OUT_HALTED, "True"),
-        (types::UPGRADE_BLOCKED, "True"),
-        (types::READY, "False"),
-        (types::READY, "Unknown"),
-        (types::VOLUME_FAULTY, "True"),
-        (types::STORAGE_LOW, "True"),
-        (types::RESTORED, "Unknown"),
-        (types::RESTORE_SKIPPED, "True"),
-        (types::IMPORT_SKIPPED, "True"),
-        (types::IMPORT_SOURCE_CHANGED, "True"),
-        (types::IMPORT_SOURCE_CHANGED, "Unknown"),
-        (types::PASSWORD_SUSPICIOUS, "True"),
-        (types::SECRET_KEYS_MISSING, "True"),
-        (types::CERTIFICATES_VALID, "False"),
-        (types::BACKUP_HEALTHY, "False"),
-    ] {
-        let Some(now) = status.conditions.iter().find(|it| it.type_ == type_ && it.status == bad) else {
-            continue;
-        };
-        let before = cluster.condition(type_);
-        let known = before.is_some_and(|before| {
+    report_conditions(events, cluster, status).await;
+}
+
+/// Warns of each condition that has changed to a status and a reason for which the catalogue has an Event.
+async fn report_conditions(
+    events: &EventRecorder,
+    cluster: &PostgresCluster,
+    status: &PostgresClusterStatus,
+) {
+    for &kind in Kind::ALL {
+        let Some(now) = status.conditions.iter().find(|it| it.type_ == kind) else { continue };
+        let Ok(reason) = now.reason.parse::<Reason>() else { continue };
+        let known = cluster.condition(kind).is_some_and(|before| {
             before.status == now.status && before.reason == now.reason
             // A user who corrects a replay annotation is in a hurry, and must learn of the next mistake.
-            && (now.reason != reasons::REPLAY_REFUSED || before.message == now.message)
+            && (reason != Reason::ReplayRefused || before.message == now.message)
         });
-        // Do not warn twice, and do not warn about a new cluster that is not ready yet.
-        let is_repeated = type_ == types::READY && now.reason == reasons::RESTORE_SKIPPED;
-        let is_being_issued = type_ == types::CERTIFICATES_VALID && now.reason == reasons::OBJECT_REFUSED;
-        let is_leaders_report = type_ == types::BACKUP_HEALTHY && now.reason != reasons::BACKUP_KEY_LOST;
-        let is_planned = [reasons::INITIALISING, reasons::UPGRADING].contains(&now.reason.as_str());
-        if known || is_repeated || is_being_issued || is_leaders_report || is_planned {
+        if known || !kind.sends_event(&now.status, reason) {
             continue;
         }
-        tracing::warn!(cluster = %cluster.name_any(), condition = type_, reason = now.reason, message = now.message, "condition");
-        events.publish(cluster, Severity::Warning, &now.reason, "Reconcile", &now.message).await;
+        tracing::warn!(cluster = %cluster.name_any(), condition = now.type_, reason = now.reason, message = now.message, "condition");
+        events.publish(cluster, Severity::Warning, reason, "Reconcile", &now.message).await;
     }
 }
 
@@ -109,7 +92,7 @@ async fn report_secrets(events: &EventRecorder, cluster: &PostgresCluster, chang
             "the Secret {secret} was missing, so it was made anew with another password or key; clients must \
              read their Secrets again; if that was a mistake, write your copy of the former values into it"
         );
-        events.publish(cluster, Severity::Warning, reasons::SECRET_REPLACED, "Create", &note).await;
+        events.publish(cluster, Severity::Warning, Reason::SecretReplaced, "Create", &note).await;
     }
     if let Some(namespace) = &changes.copied_from {
         let note = format!(
@@ -119,7 +102,7 @@ async fn report_secrets(events: &EventRecorder, cluster: &PostgresCluster, chang
             api::names::app_secret(&cluster.name_any())
         );
         tracing::warn!(cluster = %cluster.name_any(), note, "copied Secret");
-        events.publish(cluster, Severity::Warning, "SecretCopied", "PutRight", &note).await;
+        events.publish(cluster, Severity::Warning, Reason::SecretCopied, "PutRight", &note).await;
     }
 }
 
@@ -140,10 +123,10 @@ pub(super) async fn report_requests(
             continue;
         }
         let (severity, event) = match state {
-            RequestState::Waiting => (Severity::Normal, "RequestWaiting"),
-            RequestState::Running => (Severity::Normal, "RequestRunning"),
-            RequestState::Done => (Severity::Normal, "RequestDone"),
-            RequestState::Refused => (Severity::Warning, "RequestRefused"),
+            RequestState::Waiting => (Severity::Normal, Reason::RequestWaiting),
+            RequestState::Running => (Severity::Normal, Reason::RequestRunning),
+            RequestState::Done => (Severity::Normal, Reason::RequestDone),
+            RequestState::Refused => (Severity::Warning, Reason::RequestRefused),
         };
         tracing::info!(cluster = %cluster.name_any(), request = name, ?state, ?reason, why = message, "request");
         events.publish(cluster, severity, event, "Request", &format!("{name}: {message}")).await;
@@ -152,7 +135,7 @@ pub(super) async fn report_requests(
         let was_open = matches!(earlier.state, RequestState::Waiting | RequestState::Running);
         if was_open && !status.requests.contains_key(name) {
             let note = format!("{name}: the annotation was removed; what has begun may still finish");
-            events.publish(cluster, Severity::Normal, "RequestWithdrawn", "Request", &note).await;
+            events.publish(cluster, Severity::Normal, Reason::RequestWithdrawn, "Request", &note).await;
         }
     }
 }
@@ -169,7 +152,7 @@ pub(super) async fn report_promotion(
     if !warnings.is_empty() && SitePromote::status(cluster) != status.requests.get(SitePromote::NAME) {
         let note = warnings.join("; ");
         tracing::warn!(cluster = %cluster.name_any(), note, "promotion");
-        events.publish(cluster, Severity::Warning, "PromotionIncomplete", "Request", &note).await;
+        events.publish(cluster, Severity::Warning, Reason::PromotionIncomplete, "Request", &note).await;
     }
 }
 
@@ -186,7 +169,7 @@ pub(super) async fn report_upgrade(
         .publish(
             cluster,
             Severity::Normal,
-            reasons::UPGRADING,
+            Reason::Upgrading,
             &format!("{:?}", upgrade.step),
             &upgrade.message,
         )
@@ -199,14 +182,14 @@ pub(super) async fn report_import(
     cluster: &PostgresCluster,
     status: &PostgresClusterStatus,
 ) {
-    let has_ended = status.conditions.iter().any(|it| it.type_ == types::IMPORT_SOURCE_CHANGED);
-    if has_ended && cluster.condition(types::IMPORT_SOURCE_CHANGED).is_none() {
+    let has_ended = status.conditions.iter().any(|it| it.type_ == Kind::ImportSourceChanged);
+    if has_ended && cluster.condition(Kind::ImportSourceChanged).is_none() {
         let note = "the import has ended; `kubectl matriarch status` and status.import.report show how the copy differs from its source";
-        events.publish(cluster, Severity::Normal, reasons::IMPORTED, "Import", note).await;
+        events.publish(cluster, Severity::Normal, Reason::Imported, "Import", note).await;
     }
 }
 
 pub(super) async fn report_assumed_login(events: &EventRecorder, cluster: &PostgresCluster) {
     let note = "the cluster goes on with existing volumes, and nothing says whether its superuser could log in over the network; it now logs in only inside the pods; to allow the network, write spec.postgres.superuserLogin: network";
-    events.publish(cluster, Severity::Warning, reasons::SUPERUSER_KEPT_LOCAL, "Adopt", note).await;
+    events.publish(cluster, Severity::Warning, Reason::SuperuserKeptLocal, "Adopt", note).await;
 }

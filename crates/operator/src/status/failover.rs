@@ -2,10 +2,9 @@
 
 use api::{
     ProblemCode,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
     names,
 };
-use kubernetes::conditions::WantedCondition;
 
 use super::{conditions::quorum, inputs::StatusInputs};
 use crate::{build::secrets::text, dereference::facts::ClusterFacts};
@@ -68,5 +67,5 @@ pub(super) fn token_refused(inputs: &StatusInputs<'_>) -> Option<WantedCondition
         "the ServiceAccount {} was deleted after the start of {pods}, and a member with its token can neither become the primary nor get new settings; {remedy}",
         names::member_role(&facts.cluster)
     );
-    Some(WantedCondition::new(types::DEGRADED, true, reasons::TOKEN_REFUSED, message))
+    Some(WantedCondition::new(Kind::Degraded, true, Reason::TokenRefused, message))
 }

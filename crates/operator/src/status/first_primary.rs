@@ -1,7 +1,6 @@
 //! Says what the first primary of a new cluster waits for.
 
-use api::conditions::{reasons, types};
-use kubernetes::conditions::WantedCondition;
+use api::health::{Kind, Reason, WantedCondition};
 
 use super::{conditions::describe, import, inputs::StatusInputs, passwords};
 use crate::dereference::obstacle::PodObstacle;
@@ -30,7 +29,7 @@ pub(super) fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     let problems = describe(refusal.chain(obstacles(false)).chain(reported));
     if !problems.is_empty() {
         let message = format!("the first primary cannot be made: {problems}");
-        return WantedCondition::new(types::READY, false, reasons::CANNOT_INITIALISE, message);
+        return WantedCondition::new(Kind::Ready, false, Reason::CannotInitialise, message);
     }
     let mut message = "the first primary is being made".to_owned();
     let progress = inputs.reported_members().iter();
@@ -40,5 +39,5 @@ pub(super) fn first_primary(inputs: &StatusInputs<'_>) -> WantedCondition {
     if !waits.is_empty() {
         message = format!("{message}: {waits}");
     }
-    WantedCondition::new(types::READY, false, reasons::INITIALISING, message)
+    WantedCondition::new(Kind::Ready, false, Reason::Initialising, message)
 }

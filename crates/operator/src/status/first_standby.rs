@@ -2,9 +2,8 @@
 
 use api::{
     DurabilityMode, ProblemCode, WhenShort,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
 };
-use kubernetes::conditions::WantedCondition;
 
 use super::{conditions::describe, inputs::StatusInputs};
 use crate::dereference::{ObservedCluster, obstacle::PodObstacle};
@@ -74,6 +73,6 @@ pub(super) fn not_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
         "{leader} has the data, and accepts writes once enough standbys have a copy{separator}{details}; if you \
          cannot wait, set spec.durability.whenShort to continue, which lets it commit on one volume"
     );
-    let reason = if is_on_its_way(inputs) { reasons::INITIALISING } else { reasons::ROUTE_PENDING };
-    Some(WantedCondition::new(types::READY, false, reason, message))
+    let reason = if is_on_its_way(inputs) { Reason::Initialising } else { Reason::RoutePending };
+    Some(WantedCondition::new(Kind::Ready, false, reason, message))
 }

@@ -1,7 +1,6 @@
 //! The conditions `UpdateWaiting` and `ImageOutdated`.
 
-use api::conditions::{reasons, types};
-use kubernetes::conditions::WantedCondition;
+use api::health::{Kind, Reason, WantedCondition};
 
 use super::inputs::StatusInputs;
 use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
@@ -9,9 +8,9 @@ use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
 /// `UpdateWaiting` exists only while the roll-out of a new default image is postponed.
 pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let postponed = inputs.image.postponed.as_ref()?;
-    let remedy = if postponed.postponement.reason == reasons::UPGRADING {
+    let remedy = if postponed.postponement.reason == Reason::Upgrading {
         "cancel or finish the upgrade first".to_owned()
-    } else if postponed.postponement.reason == reasons::IMPORTING {
+    } else if postponed.postponement.reason == Reason::Importing {
         "a restart would discard what is copied".to_owned()
     } else {
         format!("to begin now, change the annotation {}", api::names::labels::RESTARTED_AT)
@@ -20,7 +19,7 @@ pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedConditio
         "{} replaces {} later: it waits {}; {remedy}",
         postponed.image, postponed.current, postponed.postponement.until
     );
-    Some(WantedCondition::new(types::UPDATE_WAITING, true, postponed.postponement.reason, message))
+    Some(WantedCondition::new(Kind::UpdateWaiting, true, postponed.postponement.reason, message))
 }
 
 pub(super) fn update_blocking(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
@@ -30,13 +29,12 @@ pub(super) fn update_blocking(inputs: &StatusInputs<'_>) -> Option<WantedConditi
          correct postgresImages of the chart, or what the conditions RollOutHalted and Degraded name",
         turn.place.as_ref().filter(|_| turn.is_blocking)?.image
     );
-    Some(WantedCondition::new(types::UPDATE_BLOCKING, true, reasons::FIRST_MEMBER_UNHEALTHY, message))
+    Some(WantedCondition::new(Kind::UpdateBlocking, true, Reason::FirstMemberUnhealthy, message))
 }
 
 /// Compares each member's PostgreSQL version with the version in the tag of the operator's default image.
 pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
-    let unknown =
-        |message: String| WantedCondition::unknown(types::IMAGE_OUTDATED, reasons::UNKNOWN, message);
+    let unknown = |message: String| WantedCondition::unknown(Kind::ImageOutdated, Reason::Unknown, message);
     let Some(default) = &inputs.image.default else {
         return unknown("the operator has no image of this major version to compare with".to_owned());
     };
@@ -64,7 +62,7 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
             old.join(", "),
             remedy(inputs, newest)
         );
-        return WantedCondition::new(types::IMAGE_OUTDATED, true, reasons::OLD_MINOR_VERSION, message);
+        return WantedCondition::new(Kind::ImageOutdated, true, Reason::OldMinorVersion, message);
     }
     let silent: Vec<&str> =
         members.iter().filter(|(_, release)| release.is_none()).map(|(pod, _)| *pod).collect();
@@ -75,7 +73,7 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
         return unknown(format!("not every member has reported its version: {}", silent.join(", ")));
     }
     let message = format!("every member runs PostgreSQL {newest} or newer");
-    WantedCondition::new(types::IMAGE_OUTDATED, false, reasons::NEWEST_MINOR_VERSION, message)
+    WantedCondition::new(Kind::ImageOutdated, false, Reason::NewestMinorVersion, message)
 }
 
 fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
@@ -89,13 +87,10 @@ fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
         );
     }
     if inputs.image.postponed.is_some() {
-        return format!("the operator's image waits, see the condition {}", types::UPDATE_WAITING);
+        return format!("the operator's image waits, see the condition {}", Kind::UpdateWaiting);
     }
     if inputs.halted.is_some() {
-        return format!(
-            "the operator's image does not work here, see the condition {}",
-            types::ROLL_OUT_HALTED
-        );
+        return format!("the operator's image does not work here, see the condition {}", Kind::RollOutHalted);
     }
     if let Some(why) = inputs.postponed.as_ref().filter(|_| inputs.progress == Progress::Settled) {
         return why.clone();

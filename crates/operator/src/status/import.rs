@@ -5,11 +5,10 @@
 
 use api::{
     ImportPhase, ImportSummary,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
     names::labels,
 };
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::dereference::ObservedCluster;
@@ -28,11 +27,11 @@ pub(super) fn conditions(observed: &ObservedCluster) -> Vec<WantedCondition> {
     }
     let skipped = |reason, why: &str| {
         let message = format!("{why}; to keep the data, remove spec.bootstrap.import; {IMPORT_ANEW}");
-        WantedCondition::new(types::IMPORT_SKIPPED, true, reason, message)
+        WantedCondition::new(Kind::ImportSkipped, true, reason, message)
     };
     if observed.has_adopted_data() {
         let why = "nothing was imported, because the cluster goes on with the data of an earlier cluster of this name, which may be from a rehearsal";
-        return vec![skipped(reasons::DATA_EXISTED, why)];
+        return vec![skipped(Reason::DataExisted, why)];
     }
     let made_with = observed.data_origin().and_then(|it| it.bootstrap.import);
     let report =
@@ -43,19 +42,19 @@ pub(super) fn conditions(observed: &ObservedCluster) -> Vec<WantedCondition> {
             let bootstrap = &cluster.spec.bootstrap;
             let is_edited = report.source != bootstrap.import.as_ref().map(|it| it.source(&bootstrap.init));
             is_edited
-                .then(|| skipped(reasons::CHANGED_LATER, why))
+                .then(|| skipped(Reason::ChangedLater, why))
                 .into_iter()
                 .chain([source_changed(report)])
                 .collect()
         }
         (Some(_), None) if status.is_some_and(|it| it.restored.is_some()) => {
             let why = "nothing was imported, because spec.bootstrap.restore has found backups, which may be from a rehearsal";
-            vec![skipped(reasons::RESTORED_INSTEAD, why)]
+            vec![skipped(Reason::RestoredInstead, why)]
         }
         // A member writes its report before it first leads, so a status that shows a leader is recent enough.
         (Some(_), None) if status.is_none_or(|it| it.epoch.is_none()) => Vec::new(),
         _ => vec![skipped(
-            reasons::DATA_EXISTED,
+            Reason::DataExisted,
             "nothing was imported, because the cluster had its data before it was asked to import",
         )],
     }
@@ -72,7 +71,7 @@ pub(super) fn not_ready(observed: &ObservedCluster) -> Option<WantedCondition> {
         let message = format!(
             "the data is from an import with acceptMissingWrites, such as a rehearsal, so it may lack writes of the source, and an import never overwrites data; to keep the data, remove spec.bootstrap.import; {IMPORT_ANEW}"
         );
-        WantedCondition::new(types::READY, false, reasons::IMPORT_INCOMPLETE, message)
+        WantedCondition::new(Kind::Ready, false, Reason::ImportIncomplete, message)
     })
 }
 
@@ -82,16 +81,16 @@ fn source_changed(report: &ImportSummary) -> WantedCondition {
             "the source was written to during the import, and the copy may lack those writes; to accept that, remove spec.bootstrap.import; otherwise stop the source's clients, and {IMPORT_ANEW}; the tables are {}",
             report.changed_tables.join(", ")
         );
-        WantedCondition::new(types::IMPORT_SOURCE_CHANGED, true, reasons::SOURCE_WRITTEN, message)
+        WantedCondition::new(Kind::ImportSourceChanged, true, Reason::SourceWritten, message)
     } else if report.changes_unknown.is_empty() {
         let message = "the source counted no changed rows during the import; later writes are not noticed";
-        WantedCondition::new(types::IMPORT_SOURCE_CHANGED, false, reasons::SOURCE_UNCHANGED, message)
+        WantedCondition::new(Kind::ImportSourceChanged, false, Reason::SourceUnchanged, message)
     } else {
         let message = format!(
             "it is not known whether the source was written to during the import: {}; make sure that its clients had stopped, then remove spec.bootstrap.import",
             report.changes_unknown.join("; ")
         );
-        WantedCondition::unknown(types::IMPORT_SOURCE_CHANGED, reasons::CHANGES_UNKNOWN, message)
+        WantedCondition::unknown(Kind::ImportSourceChanged, Reason::ChangesUnknown, message)
     }
 }
 
@@ -136,5 +135,5 @@ pub(super) fn not_degraded(inputs: &StatusInputs<'_>) -> Option<WantedCondition>
         && facts.missing_in_any_pool().iter().all(|pod| facts.member(pod).is_some_and(|it| !it.terminating))
         && inputs.reported_members().iter().all(|member| member.problem.is_none());
     let message = format!("the members become ready when {} has imported the data", import.member);
-    is_well.then(|| WantedCondition::new(types::DEGRADED, false, reasons::IMPORTING, message))
+    is_well.then(|| WantedCondition::new(Kind::Degraded, false, Reason::Importing, message))
 }

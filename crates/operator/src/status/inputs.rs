@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use api::{
-    AgentRevision, FixedField, MemberStatus, conditions::reasons, major_upgrade::UpgradeStatus,
+    AgentRevision, FixedField, MemberStatus, health::Reason, major_upgrade::UpgradeStatus,
     requests::RequestStatus,
 };
 use kubernetes::endpoint_slices::{IpFamily, slice_name};
@@ -38,7 +38,7 @@ pub struct StatusInputs<'a> {
     /// Why a shadow that is held does not match the spec.
     pub postponed: Option<String>,
     /// Reason and message for the condition `SpecValid`, if the spec or an object of the cluster was refused.
-    pub refusal: Option<(&'static str, String)>,
+    pub refusal: Option<(Reason, String)>,
     /// Why a lost record was not restored.
     pub lost_record: Option<String>,
     /// Whether the leader's agent answers the operator; `None` if it was not asked.
@@ -46,7 +46,7 @@ pub struct StatusInputs<'a> {
     pub image: ImageReport,
     /// Reason and message for the condition `SuperuserOverNetwork`. Set if the superuser can log in over the
     /// network although the spec does not ask for that.
-    pub superuser: Option<(&'static str, String)>,
+    pub superuser: Option<(Reason, String)>,
     /// The certificates after this reconciliation's writes. They may be newer than the observed ones.
     pub certificates: Box<StoredCertificates>,
     pub is_backup_key_lost: bool,
@@ -124,8 +124,8 @@ impl<'a> StatusInputs<'a> {
             ..Self::of_observed(observed)
         };
         let refuse = |refusal: &SpecRefusal| match refusal {
-            SpecRefusal::NameTaken(_) => (reasons::NAME_TAKEN, refusal.to_string()),
-            _ => (reasons::REFUSED, refusal.to_string()),
+            SpecRefusal::NameTaken(_) => (Reason::NameTaken, refusal.to_string()),
+            _ => (Reason::Refused, refusal.to_string()),
         };
         let Some(desired) = desired else {
             let hold = validation.hold.as_ref();
@@ -137,16 +137,16 @@ impl<'a> StatusInputs<'a> {
                 Progress::Settled
             };
             let progress = major_upgrade::progress(observed, inputs.upgrade.as_ref(), planned);
-            let of_hold = hold.map(|hold| (reasons::AGENT_TOO_OLD, describe_hold(hold)));
+            let of_hold = hold.map(|hold| (Reason::AgentTooOld, describe_hold(hold)));
             let refusal = validation.cluster.as_ref().err().map(refuse).or(of_hold);
             let halted = hold.and_then(|hold| hold.halted.clone());
             return Self { progress, halted, refusal, ..inputs };
         };
         let members = applied.members_after_refusal.as_ref().unwrap_or(&desired.members);
         let refused_template = desired.cluster.pod_template_refusal.clone();
-        let refused_template = refused_template.map(|why| (reasons::POD_TEMPLATE_REFUSED, why));
-        let refused_mode = members.mode_refusal.map(|why| (reasons::PROBE_TOO_SLOW, why.to_owned()));
-        let refused_version = desired.cluster.late_cancellation().map(|why| (reasons::REFUSED, why));
+        let refused_template = refused_template.map(|why| (Reason::PodTemplateRefused, why));
+        let refused_mode = members.mode_refusal.map(|why| (Reason::ProbeTooSlow, why.to_owned()));
+        let refused_version = desired.cluster.late_cancellation().map(|why| (Reason::Refused, why));
         let planned = match (&members.progress, applied.replacement_wait()) {
             (Progress::Replacing(_), Some(why)) => Progress::Replacing(why),
             (planned, _) => planned.clone(),

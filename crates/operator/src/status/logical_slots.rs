@@ -2,9 +2,8 @@
 
 use api::{
     DurabilityMode, LogicalSlotStatus, PostgresCluster,
-    conditions::{reasons, types::LOGICAL_SLOTS_PROTECTED},
+    health::{Kind, Reason, WantedCondition},
 };
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::{
@@ -22,33 +21,34 @@ pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     {
         return None;
     }
-    let no =
-        |reason, message: String| Some(WantedCondition::new(LOGICAL_SLOTS_PROTECTED, false, reason, message));
+    let no = |reason, message: String| {
+        Some(WantedCondition::new(Kind::LogicalSlotsProtected, false, reason, message))
+    };
     if let Some(message) = describe_losses(cluster.logical_slots()) {
-        return no(reasons::LOGICAL_SLOT_LOST, message);
+        return no(Reason::LogicalSlotLost, message);
     }
     let choices = inputs.choices.as_ref();
     let Some(slots) = of_current_leader(inputs.observed) else {
         let message = "no current leader has reported its logical slots";
-        return Some(WantedCondition::unknown(LOGICAL_SLOTS_PROTECTED, reasons::UNKNOWN, message));
+        return Some(WantedCondition::unknown(Kind::LogicalSlotsProtected, Reason::Unknown, message));
     };
     if let Some(names) = name_slots(slots.iter().filter(|slot| slot.near_limit)) {
         let message = format!(
             "half of max_slot_wal_keep_size or more is kept for {names}, and a slot is lost beyond that limit; let the consumer catch up, or drop the slot, which loses the changes that it has not delivered"
         );
-        return no(reasons::SLOT_NEAR_LIMIT, message);
+        return no(Reason::SlotNearLimit, message);
     }
     if slots.iter().any(|slot| slot.ends_with_leader)
         || choices.is_some_and(|it| it.version < FIRST_MAJOR_WITH_FAILOVER)
     {
         let message = "this PostgreSQL loses its logical slots at each change of leader, also in a roll-out; use 17.7, 18.1 or later";
-        return no(reasons::VERSION_TOO_OLD, message.to_owned());
+        return no(Reason::VersionTooOld, message.to_owned());
     }
     let standbys = &facts.in_current_electorate;
     let lacks: Vec<String> = standbys.iter().filter_map(|pod| describe_lack(slots, pod)).collect();
     if !lacks.is_empty() {
         let message = format!("{}, which a failover could lose; {HOW_TO_GET_READY}", lacks.join(", and "));
-        return no(reasons::SLOT_NOT_READY, message);
+        return no(Reason::SlotNotReady, message);
     }
     let message = if slots.is_empty() {
         "there is no logical slot"
@@ -57,7 +57,7 @@ pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     } else {
         "every synchronous standby has all logical slots"
     };
-    Some(WantedCondition::new(LOGICAL_SLOTS_PROTECTED, true, reasons::SLOTS_READY, message))
+    Some(WantedCondition::new(Kind::LogicalSlotsProtected, true, Reason::SlotsReady, message))
 }
 
 fn describe_losses(slots: &[LogicalSlotStatus]) -> Option<String> {

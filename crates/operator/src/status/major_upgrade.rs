@@ -2,14 +2,13 @@
 
 use api::{
     Duration, PoolRole, RefusalCode,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
     major_upgrade::{
         ObstacleCode, UpgradeObstacle, UpgradeReport, UpgradeStatus, UpgradeStep as Step, image_command,
     },
     names::labels::UPGRADE_ATTEMPT,
 };
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::{
@@ -254,17 +253,17 @@ pub(super) fn blocked(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
         Step::Blocked | Step::Failed => {
             let all: Vec<&str> = obstacles.iter().map(|it| it.message.as_str()).collect();
             WantedCondition::new(
-                types::UPGRADE_BLOCKED,
+                Kind::UpgradeBlocked,
                 true,
-                obstacles.first()?.code.as_str(),
+                obstacles.first()?.code.into(),
                 all.join("; also, "),
             )
         }
         Step::Checked | Step::Waiting => {
-            WantedCondition::new(types::UPGRADE_BLOCKED, false, reasons::NO_OBSTACLE, message)
+            WantedCondition::new(Kind::UpgradeBlocked, false, Reason::NoObstacle, message)
         }
         Step::Preparing | Step::Checking => {
-            WantedCondition::unknown(types::UPGRADE_BLOCKED, reasons::UPGRADING, message)
+            WantedCondition::unknown(Kind::UpgradeBlocked, Reason::Upgrading, message)
         }
         _ => return None,
     })

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use api::{
     WhenShort,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
 };
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
-use kubernetes::{conditions::WantedCondition, pods::PodFacts};
+use kubernetes::pods::PodFacts;
 
 use crate::dereference::ObservedCluster;
 
@@ -26,7 +26,7 @@ pub(super) fn node_shared(observed: &ObservedCluster) -> Option<WantedCondition>
             format!("{} share the node {node}, {effect}", pods.join(", "))
         })
         .collect();
-    let reason = if findings.is_empty() { reasons::PROXIES_TOGETHER } else { reasons::MEMBERS_TOGETHER };
+    let reason = if findings.is_empty() { Reason::ProxiesTogether } else { Reason::MembersTogether };
     let proxies = group_by_node(objects.proxy.iter().flat_map(|proxy| &proxy.pods));
     if let Some((node, pods)) = proxies.first_key_value()
         && proxies.len() == 1
@@ -39,7 +39,7 @@ pub(super) fn node_shared(observed: &ObservedCluster) -> Option<WantedCondition>
             "{}; once another node has room, move a pod there: docs/reference/placement.md#nodes",
             findings.join("; ")
         );
-        WantedCondition::new(types::NODE_SHARED, true, reason, message)
+        WantedCondition::new(Kind::NodeShared, true, reason, message)
     })
 }
 

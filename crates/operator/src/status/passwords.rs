@@ -1,8 +1,7 @@
 //! What the status says about the passwords of the superuser and the application.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason, WantedCondition};
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::{
@@ -34,7 +33,7 @@ pub(super) fn differ(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     };
     let sources: String = ClusterLogin::ALL.into_iter().filter_map(describe_source).collect();
     let message = format!("{why}{sources}; see docs/operations.md#passwords");
-    Some(WantedCondition::new(types::PASSWORDS_DIFFER, true, reasons::CHANGED_BY_SQL, message))
+    Some(WantedCondition::new(Kind::PasswordsDiffer, true, Reason::ChangedBySql, message))
 }
 
 /// Names the Secret in which the user can correct the password.

@@ -1,13 +1,13 @@
 //! What the condition `SpecValid` says about pools. These mistakes leave the rest of the spec in effect.
 
-use api::conditions::reasons;
+use api::health::Reason;
 
 use crate::dereference::{ObservedCluster, claims, facts::is_bound, pool_id::PoolId, replay};
 
 /// Returns a reason and a message if a replay annotation is refused, or if a pool's name is taken.
-pub(super) fn find_refusal(observed: &ObservedCluster) -> Option<(&'static str, String)> {
+pub(super) fn find_refusal(observed: &ObservedCluster) -> Option<(Reason, String)> {
     let of_replay = replay::find_refusals(&observed.cluster, &observed.objects, observed.now);
-    let reason = if of_replay.is_empty() { reasons::NAME_TAKEN } else { reasons::REPLAY_REFUSED };
+    let reason = if of_replay.is_empty() { Reason::NameTaken } else { Reason::ReplayRefused };
     let taken = observed.facts.pools.iter().filter_map(|pool| {
         let (name, taken) = (pool.id.name(), pool.taken.as_ref()?);
         Some(format!("the pool {name} gets no new members, because {taken}; give the pool another name"))

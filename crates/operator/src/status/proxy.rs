@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use api::{
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
     names::{self, ports},
 };
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt as _;
-use kubernetes::{conditions::WantedCondition, pods::PodFacts};
+use kubernetes::pods::PodFacts;
 
 use super::inputs::StatusInputs;
 use crate::dereference::{
@@ -22,48 +22,46 @@ use crate::dereference::{
 pub(super) fn proxy_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let ObservedCluster { cluster, objects, .. } = inputs.observed;
     let (proxy, service) = (objects.proxy.as_ref()?, names::proxy(&cluster.name_any()));
-    let no = |reason, message: &str| Some(WantedCondition::new(types::PROXY_READY, false, reason, message));
+    let no = |reason, message: &str| Some(WantedCondition::new(Kind::ProxyReady, false, reason, message));
     if let Some(problem) = &inputs.proxy_problem {
-        return no(reasons::OBJECT_REFUSED, problem);
+        return no(Reason::ObjectRefused, problem);
     }
     let unapplied = if cluster.spec.paused {
-        Some((reasons::PAUSED, "spec.paused is set, so the operator starts and stops no proxy"))
+        Some((Reason::Paused, "spec.paused is set, so the operator starts and stops no proxy"))
     } else {
         inputs
             .choices
             .is_none()
-            .then_some((reasons::REFUSED, "the spec is refused, see the condition SpecValid"))
+            .then_some((Reason::Refused, "the spec is refused, see the condition SpecValid"))
     };
     let Some(spec) = &cluster.spec.proxy else {
         let draining = "spec.proxy was removed; the proxies end their sessions within five minutes";
-        let (reason, message) = unapplied.unwrap_or((reasons::DRAINING, draining));
+        let (reason, message) = unapplied.unwrap_or((Reason::Draining, draining));
         return no(reason, message).filter(|_| proxy.may_run());
     };
     if cluster.spec.instances == 0 {
-        return no(reasons::STOPPED, "spec.instances is 0, so no proxy is needed");
+        return no(Reason::Stopped, "spec.instances is 0, so no proxy is needed");
     }
     let serving = proxy.pods.iter().filter(|pod| is_serving(proxy, pod)).count();
     let is_complete = i32::try_from(serving).is_ok_and(|serving| serving >= spec.replicas);
     let count = format!("{service} leads to {serving} of {} proxies", spec.replicas);
     if let Some(why) = find_obstacle(inputs.observed, proxy) {
-        return no(reasons::PROXIES_MISSING, &format!("{count}; {why}"));
+        return no(Reason::ProxiesMissing, &format!("{count}; {why}"));
     }
     if is_complete {
-        return Some(WantedCondition::new(types::PROXY_READY, true, reasons::SERVING, count));
+        return Some(WantedCondition::new(Kind::ProxyReady, true, Reason::Serving, count));
     }
     let is_unrouted = proxy.pods.iter().any(|pod| is_ready(pod) && !is_serving(proxy, pod));
     let (reason, why) = match unapplied {
         Some(unapplied) => unapplied,
         None if inputs.observed.lately_reported_import().is_some() => {
-            (reasons::IMPORTING, "proxies serve once the import has ended")
+            (Reason::Importing, "proxies serve once the import has ended")
         }
         None if !inputs.observed.facts.leadership.accepts_writes() => {
-            (reasons::NO_MASTER, "only a leader adds proxies, see the condition Ready")
+            (Reason::NoMaster, "only a leader adds proxies, see the condition Ready")
         }
-        None if is_unrouted => {
-            (reasons::ROUTE_PENDING, "the leader adds a proxy as soon as it hears from it")
-        }
-        None => (reasons::STARTING, "proxies are starting"),
+        None if is_unrouted => (Reason::RoutePending, "the leader adds a proxy as soon as it hears from it"),
+        None => (Reason::Starting, "proxies are starting"),
     };
     no(reason, &format!("{count}; {why}"))
 }

@@ -2,10 +2,9 @@
 
 use api::{
     AgentRevision,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
     names,
 };
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::dereference::ObservedCluster;
@@ -36,13 +35,13 @@ pub(super) fn proxy_outdated(inputs: &StatusInputs<'_>) -> Option<WantedConditio
     Some(if !remedies.is_empty() {
         let message =
             format!("proxies before revision {previous} are not supported; {}", remedies.join("; "));
-        WantedCondition::new(types::PROXY_OUTDATED, true, reasons::OLDER_REVISION, message)
+        WantedCondition::new(Kind::ProxyOutdated, true, Reason::OlderRevision, message)
     } else if report.oldest.is_some() {
         let message =
             format!("every proxy and side-car that the leader hears has revision {previous} or later");
-        WantedCondition::new(types::PROXY_OUTDATED, false, reasons::PROXIES_UP_TO_DATE, message)
+        WantedCondition::new(Kind::ProxyOutdated, false, Reason::ProxiesUpToDate, message)
     } else {
         let message = "the leader has not reported the revisions of the proxies; if that lasts, see the conditions ProxyReady and AgentOutdated";
-        WantedCondition::unknown(types::PROXY_OUTDATED, reasons::REVISION_UNKNOWN, message)
+        WantedCondition::unknown(Kind::ProxyOutdated, Reason::RevisionUnknown, message)
     })
 }

@@ -1,9 +1,9 @@
 //! The phase and the condition `Ready`.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason, WantedCondition};
 use api::{Phase, ProblemCode};
 use kube::ResourceExt as _;
-use kubernetes::{conditions::WantedCondition, record::RecordRead};
+use kubernetes::record::RecordRead;
 
 use super::{
     conditions::problem, failover, first_primary::first_primary, first_standby, import, inputs::StatusInputs,
@@ -75,9 +75,9 @@ pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
     if missing.names.is_empty() {
         return condition;
     }
-    if missing.includes_write_service && condition.reason == reasons::WRITABLE {
+    if missing.includes_write_service && condition.reason == Reason::Writable {
         let message = "the primary runs without its Service";
-        condition = WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message);
+        condition = WantedCondition::new(Kind::Ready, false, Reason::RoutePending, message);
     }
     let remedy = if inputs.observed.cluster.spec.paused {
         "remove spec.paused"
@@ -92,16 +92,16 @@ pub(super) fn ready(inputs: &StatusInputs<'_>) -> WantedCondition {
 fn ready_by_members(inputs: &StatusInputs<'_>) -> WantedCondition {
     let without_record = |reason, message: String| match inputs.routed_member() {
         Some(pod) => WantedCondition::unknown(
-            types::READY,
+            Kind::Ready,
             reason,
             format!("{pod} may still accept writes, but {message}"),
         ),
-        None => WantedCondition::new(types::READY, false, reason, message),
+        None => WantedCondition::new(Kind::Ready, false, reason, message),
     };
     if let Some(why) = &inputs.observed.facts.outdated_record {
-        return without_record(reasons::RECORD_OUTDATED, why.clone());
+        return without_record(Reason::RecordOutdated, why.clone());
     }
-    let lost = |message| without_record(reasons::RECORD_LOST, message);
+    let lost = |message| without_record(Reason::RecordLost, message);
     match &inputs.observed.objects.record {
         RecordRead::Missing if inputs.observed.objects.is_new_cluster() => first_primary(inputs),
         RecordRead::Missing | RecordRead::Awaited(_) => {
@@ -124,7 +124,7 @@ fn ready_by_members(inputs: &StatusInputs<'_>) -> WantedCondition {
             lost(message)
         }
         RecordRead::Unknown { .. } => {
-            WantedCondition::unknown(types::READY, reasons::UNKNOWN, "the record (Lease) could not be read")
+            WantedCondition::unknown(Kind::Ready, Reason::Unknown, "the record (Lease) could not be read")
         }
         RecordRead::Known(snapshot) => ready_with_record(inputs, snapshot.record()),
     }
@@ -143,22 +143,22 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
     if let Some(pause) = inputs.upgrade_pause() {
         let why = facts.obstacle(&name.0).map(|it| it.why().to_owned()).or_else(|| problem(inputs, &name.0));
         let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
-        return WantedCondition::new(types::READY, false, reasons::UPGRADING, message);
+        return WantedCondition::new(Kind::Ready, false, Reason::Upgrading, message);
     }
     if let Some(not_ready) = waiting_election(inputs).or_else(|| volume_fault::not_ready(inputs)) {
         return not_ready;
     }
     if let Some(message) = inputs.commit_stall() {
-        return WantedCondition::new(types::READY, false, reasons::COMMITS_WAIT, message);
+        return WantedCondition::new(Kind::Ready, false, Reason::CommitsWait, message);
     }
     if let Some(message) = inputs.leader_doubt() {
-        return WantedCondition::unknown(types::READY, reasons::UNKNOWN, message);
+        return WantedCondition::unknown(Kind::Ready, Reason::Unknown, message);
     }
     if facts.leadership.accepts_writes() {
         let alone =
             if inputs.commits_alone() { ", and commits alone until a standby has joined" } else { "" };
         let message = format!("{name} accepts writes in epoch {epoch}{alone}");
-        let ready = WantedCondition::new(types::READY, true, reasons::WRITABLE, message);
+        let ready = WantedCondition::new(Kind::Ready, true, Reason::Writable, message);
         return other_data(inputs.observed).unwrap_or(ready);
     }
     if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
@@ -168,14 +168,14 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
             "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"
         };
         let message = format!("the pod of the leader {name} is gone, {next}");
-        return WantedCondition::new(types::READY, false, reasons::NO_MASTER, message);
+        return WantedCondition::new(Kind::Ready, false, Reason::NoMaster, message);
     }
     if let Some(not_ready) = first_standby::not_ready(inputs) {
         return not_ready;
     }
     let why = problem(inputs, &name.0).map_or_default(|why| format!(": {why}"));
     let message = format!("{name} leads in epoch {epoch} and does not accept writes yet{why}");
-    WantedCondition::new(types::READY, false, reasons::ROUTE_PENDING, message)
+    WantedCondition::new(Kind::Ready, false, Reason::RoutePending, message)
 }
 
 /// The cluster accepts writes, but its data is not what `spec.bootstrap` asks for.
@@ -188,7 +188,7 @@ fn waiting_election(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let mut members = inputs.reported_members().iter();
     let why = members.find(|it| it.problem_code == Some(ProblemCode::ElectionWaits))?.problem.as_ref()?;
     (!inputs.observed.facts.leadership.accepts_writes())
-        .then(|| WantedCondition::new(types::READY, false, reasons::NO_MASTER, why.clone()))
+        .then(|| WantedCondition::new(Kind::Ready, false, Reason::NoMaster, why.clone()))
 }
 
 /// Whether enough members of every electorate are ready for a safe election (I4). In asynchronous mode one

@@ -2,10 +2,9 @@
 
 use api::{
     RestoreEnd, Restored,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
 };
 use jiff::SignedDuration;
-use kubernetes::conditions::WantedCondition;
 
 pub(super) mod drill;
 pub(super) mod skipped;
@@ -33,7 +32,7 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
              are missing: {ends}; if {later} has a backup, restore that directory to get them, as in \
              docs/go-back-in-time.md"
         );
-        return Some(WantedCondition::unknown(types::RESTORED, reasons::LATER_WRITES_MISSING, message));
+        return Some(WantedCondition::unknown(Kind::Restored, Reason::LaterWritesMissing, message));
     }
     if let Some(segment) = missing_segment {
         let message = format!(
@@ -41,7 +40,7 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
              {ends}; that happens when the original is lost while it archives, so check for missing writes \
              before you rely on this cluster"
         );
-        return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_AT_MISSING_SEGMENT, message));
+        return Some(WantedCondition::unknown(Kind::Restored, Reason::EndsAtMissingSegment, message));
     }
     if let Some(original) = unconfirmed_by {
         let message = format!(
@@ -50,11 +49,11 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
              volumes, or restore again while {original} has a primary, or at the active site if it is a \
              standby site"
         );
-        return Some(WantedCondition::unknown(types::RESTORED, reasons::END_UNCONFIRMED, message));
+        return Some(WantedCondition::unknown(Kind::Restored, Reason::EndUnconfirmed, message));
     }
     let (reason, outcome) = match (*end)? {
-        RestoreEnd::Target => (reasons::TARGET_REACHED, "the target was reached"),
-        RestoreEnd::EndOfArchive => (reasons::END_OF_ARCHIVE, "everything that was archived is restored"),
+        RestoreEnd::Target => (Reason::TargetReached, "the target was reached"),
+        RestoreEnd::EndOfArchive => (Reason::EndOfArchive, "everything that was archived is restored"),
         RestoreEnd::BeforeTarget => {
             let short = SignedDuration::from_secs((*seconds_before_target)?);
             let message = format!(
@@ -62,22 +61,22 @@ pub(super) fn restored(restored: &Restored) -> Option<WantedCondition> {
                  original wrote nothing in that time, or its last WAL was not archived, so check for missing \
                  writes before you rely on this cluster"
             );
-            return Some(WantedCondition::unknown(types::RESTORED, reasons::ENDS_BEFORE_TARGET, message));
+            return Some(WantedCondition::unknown(Kind::Restored, Reason::EndsBeforeTarget, message));
         }
     };
     let message = format!("{outcome}; {ends}");
     Some(if abandoned.is_some() {
-        WantedCondition::unknown(types::RESTORED, reasons::WAL_ABANDONED, ends)
+        WantedCondition::unknown(Kind::Restored, Reason::WalAbandoned, ends)
     } else if restored.doubtful_repository.is_some() {
-        WantedCondition::unknown(types::RESTORED, reasons::END_UNCONFIRMED, ends)
+        WantedCondition::unknown(Kind::Restored, Reason::EndUnconfirmed, ends)
     } else if restored.missing_modules.is_some() {
-        WantedCondition::unknown(types::RESTORED, reasons::MODULES_MISSING, message)
+        WantedCondition::unknown(Kind::Restored, Reason::ModulesMissing, message)
     } else if !unusable_databases.is_empty() {
-        WantedCondition::unknown(types::RESTORED, reasons::DATABASE_UNUSABLE, message)
+        WantedCondition::unknown(Kind::Restored, Reason::DatabaseUnusable, message)
     } else if collation_change.is_some() {
-        WantedCondition::unknown(types::RESTORED, reasons::COLLATIONS_DIFFER, message)
+        WantedCondition::unknown(Kind::Restored, Reason::CollationsDiffer, message)
     } else {
-        WantedCondition::new(types::RESTORED, true, reason, message)
+        WantedCondition::new(Kind::Restored, true, reason, message)
     })
 }
 
@@ -159,7 +158,7 @@ mod tests {
             restored(&serde_json::from_value(status).unwrap()).unwrap()
         };
         let doubtful = judge("doubtfulRepository", "offsite".into());
-        assert_eq!((doubtful.status, doubtful.reason.as_str()), (None, reasons::END_UNCONFIRMED));
+        assert_eq!((doubtful.status, doubtful.reason), (None, Reason::EndUnconfirmed));
         assert!(doubtful.message.contains("repository offsite"));
         let copy = judge("deactivatedCronJobs", vec![1, 3].into());
         assert_eq!(copy.status, Some(true));
@@ -169,12 +168,12 @@ mod tests {
     #[test]
     fn changed_collations_are_named_beside_any_other_doubt() {
         for (end, reason) in
-            [("Target", reasons::COLLATIONS_DIFFER), ("BeforeTarget", reasons::ENDS_BEFORE_TARGET)]
+            [("Target", Reason::CollationsDiffer), ("BeforeTarget", Reason::EndsBeforeTarget)]
         {
             let status = serde_json::json!({"lsn": "0/1", "end": end, "secondsBeforeTarget": 1,
                 "collationChange": "app.public.names"});
             let condition = restored(&serde_json::from_value(status).unwrap()).unwrap();
-            assert_eq!((condition.status, condition.reason.as_str()), (None, reason));
+            assert_eq!((condition.status, condition.reason), (None, reason));
             assert!(condition.message.contains("app.public.names"));
         }
     }

@@ -2,12 +2,11 @@
 
 use api::{
     PostgresClusterSpec, Size,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
 };
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::{
@@ -32,20 +31,20 @@ pub(super) fn storage_low(inputs: &StatusInputs<'_>) -> Option<WantedCondition> 
             // The file system has not followed the volume, or the member has not seen it yet.
             None if reported < size => judge_expansion(claim, size, observed.now),
             None if size >= limit => (
-                reasons::LIMIT_REACHED,
+                Reason::LimitReached,
                 format!("which may not grow further; raise {field}, or delete data: PostgreSQL stops when its volume is full"),
             ),
             None => match &inputs.resize_obstacle {
-                Some(why) => (reasons::NOT_EXPANDING, format!("which does not grow: {why}")),
-                None => (reasons::EXPANDING, "which is being expanded".to_owned()),
+                Some(why) => (Reason::NotExpanding, format!("which does not grow: {why}")),
+                None => (Reason::Expanding, "which is being expanded".to_owned()),
             },
         };
         let message = format!("{pod} needs 80 % or more of its volume of {}, {state}", whole_mebibytes(reported));
-        Some((reason != reasons::EXPANDING, reason, message))
+        Some((reason != Reason::Expanding, reason, message))
     });
-    let enough = || (false, reasons::ENOUGH_SPACE, "no member reports a volume that is 80 % full".to_owned());
+    let enough = || (false, Reason::EnoughSpace, "no member reports a volume that is 80 % full".to_owned());
     let (is_low, reason, message) = verdicts.min_by_key(|(is_low, ..)| !is_low).unwrap_or_else(enough);
-    Some(WantedCondition::new(types::STORAGE_LOW, is_low, reason, message))
+    Some(WantedCondition::new(Kind::StorageLow, is_low, reason, message))
 }
 
 fn whole_mebibytes(size: Size) -> Size {
@@ -61,20 +60,20 @@ fn limit_of(spec: &PostgresClusterSpec, id: &PoolId) -> Option<(Size, String)> {
     })
 }
 
-fn judge_expansion(claim: &PersistentVolumeClaim, request: Size, now: Timestamp) -> (&'static str, String) {
+fn judge_expansion(claim: &PersistentVolumeClaim, request: Size, now: Timestamp) -> (Reason, String) {
     let written = claim.managed_fields().iter().filter_map(|entry| entry.time.as_ref()).map(|it| it.0).max();
     let is_stuck = written.is_some_and(|written| now.duration_since(written) >= STUCK_AFTER);
     let conditions = || claim.status.iter().flat_map(|status| status.conditions.iter().flatten());
     let has = |type_: &str| conditions().any(|it| it.type_ == type_ && it.status == "True");
     if !is_stuck && !claims::fails_to_grow(claim) && !has("NodeResizeError") {
-        return (reasons::EXPANDING, format!("which is being expanded to {request}"));
+        return (Reason::Expanding, format!("which is being expanded to {request}"));
     }
     let said: Vec<&str> =
         conditions().filter_map(|it| it.message.as_deref()).filter(|it| !it.is_empty()).collect();
     let why = if said.is_empty() { "the storage driver has not done it".to_owned() } else { said.join("; ") };
     let name = claim.name_any();
     (
-        reasons::NOT_EXPANDING,
+        Reason::NotExpanding,
         format!("which does not grow to {request}: {why}; see kubectl describe pvc {name}"),
     )
 }

@@ -5,10 +5,9 @@
 
 use api::{
     RefusalCode,
-    conditions::{reasons, types},
-    major_upgrade::ObstacleCode,
+    health::{Kind, Reason, WantedCondition},
 };
-use kubernetes::{conditions::WantedCondition, record::RecordRead};
+use kubernetes::record::RecordRead;
 
 use super::inputs::StatusInputs;
 
@@ -17,49 +16,41 @@ pub(super) fn summarise(
     inputs: &StatusInputs<'_>,
     conditions: &[WantedCondition],
 ) -> Option<WantedCondition> {
-    [types::STALLED, types::RECONCILING].into_iter().find_map(|type_| {
+    [Kind::Stalled, Kind::Reconciling].into_iter().find_map(|type_| {
         let cause = conditions.iter().find(|condition| classify(inputs, condition) == Some(type_))?;
-        Some(WantedCondition::new(type_, true, &cause.reason, &cause.message))
+        Some(WantedCondition::new(type_, true, cause.reason, &cause.message))
     })
 }
 
 /// Flux may roll back or uninstall a stalled release, so whatever can pass by itself is only `Reconciling`.
-fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<&'static str> {
+fn classify(inputs: &StatusInputs<'_>, condition: &WantedCondition) -> Option<Kind> {
     let is_tampered = matches!(inputs.observed.objects.record, RecordRead::Tampered { .. });
     let is_check = inputs.observed.cluster.spec.update.major.as_ref().is_some_and(|it| it.check_only);
-    let status = condition.status.or((condition.type_ == types::READY).then_some(false))?;
-    match (condition.type_.as_str(), status, condition.reason.as_str()) {
-        (_, _, reasons::STOPPED | reasons::PAUSED | reasons::DRAINING | reasons::REPLAY_REFUSED) => None,
-        (types::SPEC_VALID, false, reasons::PARAMETERS_REFUSED)
-            if !are_current_parameters_refused(inputs) =>
-        {
-            Some(types::RECONCILING)
+    let status = condition.status.or((condition.type_ == Kind::Ready).then_some(false))?;
+    match (condition.type_, status, condition.reason) {
+        (_, _, Reason::Stopped | Reason::Paused | Reason::Draining | Reason::ReplayRefused) => None,
+        (Kind::SpecValid, false, Reason::ParametersRefused) if !are_current_parameters_refused(inputs) => {
+            Some(Kind::Reconciling)
         }
         // Another controller may be about to write the Secret.
-        (types::SPEC_VALID, false, reasons::PASSWORD_MISSING) => Some(types::RECONCILING),
-        (types::READY, false, reasons::RECORD_LOST) if is_tampered => Some(types::STALLED),
-        (types::READY, false, reasons::CANNOT_INITIALISE) if super::import::is_given_up(inputs.observed) => {
-            Some(types::STALLED)
+        (Kind::SpecValid, false, Reason::PasswordMissing) => Some(Kind::Reconciling),
+        (Kind::Ready, false, Reason::RecordLost) if is_tampered => Some(Kind::Stalled),
+        (Kind::Ready, false, Reason::CannotInitialise) if super::import::is_given_up(inputs.observed) => {
+            Some(Kind::Stalled)
         }
-        (types::SITE_CONFLICT, true, _) if inputs.observed.facts.leadership.is_uninitialised() => {
-            Some(types::STALLED)
+        (Kind::SiteConflict, true, _) if inputs.observed.facts.leadership.is_uninitialised() => {
+            Some(Kind::Stalled)
         }
         // A check that lists obstacles has done what the spec asks.
-        (types::UPGRADE_BLOCKED, true, _) if is_check => None,
-        (types::UPGRADE_BLOCKED, true, reason) if reason == ObstacleCode::AttemptFailed.as_str() => {
-            Some(types::STALLED)
-        }
-        (types::SPEC_VALID, false, _)
-        | (types::ROLL_OUT_HALTED, true, _)
-        | (types::READY, false, reasons::RESTORE_SKIPPED | reasons::IMPORT_INCOMPLETE) => {
-            Some(types::STALLED)
-        }
-        (types::READY | types::PROXY_READY, false, _)
-        | (types::PROGRESSING | types::UPGRADE_BLOCKED, true, _)
-        | (types::CERTIFICATES_VALID, false, reasons::CERTIFICATE_REFUSED)
-        | (types::DEGRADED, true, reasons::MEMBERS_MISSING | reasons::SIDE_CAR_NOT_READY) => {
-            Some(types::RECONCILING)
-        }
+        (Kind::UpgradeBlocked, true, _) if is_check => None,
+        (Kind::SpecValid, false, _)
+        | (Kind::UpgradeBlocked, true, Reason::AttemptFailed)
+        | (Kind::RollOutHalted, true, _)
+        | (Kind::Ready, false, Reason::RestoreSkipped | Reason::ImportIncomplete) => Some(Kind::Stalled),
+        (Kind::Ready | Kind::ProxyReady, false, _)
+        | (Kind::Progressing | Kind::UpgradeBlocked, true, _)
+        | (Kind::CertificatesValid, false, Reason::CertificateRefused)
+        | (Kind::Degraded, true, Reason::MembersMissing | Reason::SideCarNotReady) => Some(Kind::Reconciling),
         _ => None,
     }
 }

@@ -2,9 +2,8 @@
 
 use api::{
     FaultyVolume, Remount,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
 };
-use kubernetes::conditions::WantedCondition;
 
 use super::inputs::StatusInputs;
 use crate::dereference::volume_faults::RemountStep;
@@ -12,9 +11,9 @@ use crate::dereference::volume_faults::RemountStep;
 /// This condition exists only while there is a fault.
 pub(super) fn volume_faulty(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let all = &inputs.observed.facts.faults.all;
-    let reason = all.first()?.fault.as_str();
+    let reason = all.first()?.fault.into();
     let each: Vec<String> = all.iter().map(|it| describe(inputs, it)).collect();
-    Some(WantedCondition::new(types::VOLUME_FAULTY, true, reason, each.join("; ")))
+    Some(WantedCondition::new(Kind::VolumeFaulty, true, reason, each.join("; ")))
 }
 
 /// `Ready`, if the leader cannot commit because of its volume.
@@ -23,7 +22,7 @@ pub(super) fn not_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let leader = facts.leadership.leader()?;
     let faulty = facts.faults.all.iter().find(|it| it.member == *leader && it.fault.blocks_writes())?;
     let message = format!("the leader cannot commit: {}", describe(inputs, faulty));
-    Some(WantedCondition::new(types::READY, false, reasons::VOLUME_FAULTY, message))
+    Some(WantedCondition::new(Kind::Ready, false, Reason::VolumeFaulty, message))
 }
 
 /// The new value of `status.lastRemount`, if the operator is about to delete a pod.

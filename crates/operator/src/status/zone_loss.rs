@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use api::conditions::{reasons, types::SURVIVES_ZONE_LOSS};
-use kubernetes::{conditions::WantedCondition, nodes::ZONE};
+use api::health::{Kind, Reason, WantedCondition};
+use kubernetes::nodes::ZONE;
 
 use super::inputs::StatusInputs;
 
@@ -23,11 +23,11 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
             "the zone of {} is unknown{effect}; give each node the label {ZONE}, and see docs/reference/placement.md#zones",
             Vec::from_iter(unknown).join(", ")
         );
-        return Some(WantedCondition::unknown(SURVIVES_ZONE_LOSS, reasons::ZONE_UNKNOWN, message));
+        return Some(WantedCondition::unknown(Kind::SurvivesZoneLoss, Reason::ZoneUnknown, message));
     }
     let zone = facts.zones.get(facts.leadership.leader()?).filter(|_| zones.len() > 1)?;
     let no = |message: String| {
-        Some(WantedCondition::new(SURVIVES_ZONE_LOSS, false, reasons::WITHIN_ONE_ZONE, message))
+        Some(WantedCondition::new(Kind::SurvivesZoneLoss, false, Reason::WithinOneZone, message))
     };
     let start = format!("if the leader's zone {zone} is lost");
     if record.has_lease() {
@@ -40,7 +40,7 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
     if !outside.is_empty() && record.electorates.iter().all(|it| it.satisfied_by(&outside)) {
         let message =
             format!("{start}, the members elsewhere can elect a leader that has every acknowledged commit");
-        return Some(WantedCondition::new(SURVIVES_ZONE_LOSS, true, reasons::ACROSS_ZONES, message));
+        return Some(WantedCondition::new(Kind::SurvivesZoneLoss, true, Reason::AcrossZones, message));
     }
     let remedy = if outside.is_empty() {
         "bring back a standby in another zone"

@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 
 use api::{
-    AgentRevision, PostgresCluster, SuperuserLogin, agent_revision::has_new_field, conditions::reasons, names,
+    AgentRevision, PostgresCluster, SuperuserLogin, agent_revision::has_new_field, health::Reason, names,
 };
 use k8s_openapi::api::core::v1::{Container, PodSpec};
 use kube::ResourceExt as _;
@@ -99,7 +99,7 @@ impl EarlierChoices {
         let update =
             if choices.as_ref().is_some_and(|it| it.is_agent_unproved || !it.oldest_agent().is_supported()) {
                 let until = "until all members are ready with the operator's agent".to_owned();
-                ImageUpdate::Postponed(Postponement { reason: reasons::AGENT_TOO_OLD, until, begins: None })
+                ImageUpdate::Postponed(Postponement { reason: Reason::AgentTooOld, until, begins: None })
             } else {
                 allowed_update(observed)
             };

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use api::{PostgresClusterSpec, Size, SuperuserLogin, conditions::reasons};
+use api::{PostgresClusterSpec, Size, SuperuserLogin, health::Reason};
 use k8s_openapi::{api::core::v1::PodTemplateSpec, apimachinery::pkg::apis::meta::v1::OwnerReference};
 
 use super::{growth::Growth, pool::ValidatedPool};
@@ -76,10 +76,10 @@ impl ValidatedCluster {
 
     /// Returns the reason and message of a status condition if the superuser can log in over the network
     /// although the spec does not ask for that.
-    pub fn superuser_over_network(&self) -> Option<(&'static str, String)> {
+    pub fn superuser_over_network(&self) -> Option<(Reason, String)> {
         let is_kept = self.spec.postgres.superuser_login.is_none()
             && self.choices.superuser_login == SuperuserLogin::Network;
         let message = "the superuser postgres logs in over the network, because this cluster is older than spec.postgres.superuserLogin; write local there to end that, or network to keep it";
-        is_kept.then(|| (reasons::KEPT_FROM_BEFORE, message.to_owned()))
+        is_kept.then(|| (Reason::KeptFromBefore, message.to_owned()))
     }
 }

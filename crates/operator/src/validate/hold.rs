@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use api::{conditions::types, names};
+use api::{health::Kind, names};
 use kube::ResourceExt as _;
 
 use super::{
@@ -70,12 +70,12 @@ impl Hold {
         let has_begun = observed.facts.replicas == Some(0);
         let halted = cluster.and_then(|it| find_given_up(observed, it));
         let of_spec = match cluster {
-            None => Some(format!("the spec is refused; see {}", types::SPEC_VALID)),
+            None => Some(format!("the spec is refused; see {}", Kind::SpecValid)),
             Some(it) if it.spec.paused => Some("spec.paused is set".to_owned()),
             Some(_) if has_begun => None,
             Some(it) => find_start_obstacle(observed, it).or_else(|| {
                 let advice =
-                    format!("the start would repeat a change that failed; see {}", types::ROLL_OUT_HALTED);
+                    format!("the start would repeat a change that failed; see {}", Kind::RollOutHalted);
                 halted.is_some().then_some(advice)
             }),
         };

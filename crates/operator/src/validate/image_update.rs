@@ -7,7 +7,7 @@
 
 use api::{
     PostgresCluster, UpdateStrategy,
-    conditions::reasons,
+    health::Reason,
     names::labels,
     requests::{Request as _, RequestReason, Restart},
 };
@@ -39,7 +39,7 @@ pub enum ImageUpdate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Postponement {
     /// The `reason` of the status condition that reports the postponement.
-    pub reason: &'static str,
+    pub reason: Reason,
     /// Completes "it waits ..." in the condition's message, for example "until spec.paused is removed".
     pub until: String,
     /// When the update may begin, if it is only waiting for a maintenance window.
@@ -79,7 +79,7 @@ impl ImageReport {
             let (image, current) = (default.clone()?, choices.image.clone()?);
             let postponement = match update {
                 _ if choices.upgrade.is_some() => Postponement {
-                    reason: reasons::UPGRADING,
+                    reason: Reason::Upgrading,
                     until: "for the end of the major upgrade or its check".to_owned(),
                     begins: None,
                 },
@@ -110,24 +110,24 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
         return ImageUpdate::All;
     }
     if observed.running_import().is_some() {
-        return postponed(reasons::IMPORTING, "for the end of the import".to_owned());
+        return postponed(Reason::Importing, "for the end of the import".to_owned());
     }
     if cluster.spec.paused {
-        return postponed(reasons::PAUSED, "until spec.paused is removed".to_owned());
+        return postponed(Reason::Paused, "until spec.paused is removed".to_owned());
     }
     if cluster.spec.update.strategy == UpdateStrategy::Manual {
         let until = format!(
             "until the annotation {} changes, because spec.update.strategy is manual",
             labels::RESTARTED_AT
         );
-        return postponed(reasons::MANUAL, until);
+        return postponed(Reason::Manual, until);
     }
     let Ok(windows) = parse_windows(cluster) else {
-        return postponed(reasons::REFUSED, "until the spec is accepted".to_owned());
+        return postponed(Reason::Refused, "until the spec is accepted".to_owned());
     };
     let admitted = if observed.turn.is_queued {
         postponed(
-            reasons::QUEUED,
+            Reason::Queued,
             "for its turn, because the operator updates only a few clusters at a time".to_owned(),
         )
     } else {
@@ -145,7 +145,7 @@ pub fn allowed_update(observed: &ObservedCluster) -> ImageUpdate {
         return admitted;
     }
     postponed(
-        reasons::MEMBERS_MISSING,
+        Reason::MembersMissing,
         format!("for {} to become ready in a maintenance window", missing.join(", ")),
     )
 }
@@ -154,7 +154,7 @@ pub fn until_next_window(windows: &[MaintenanceWindow], now: Timestamp) -> Postp
     let next = maintenance_windows::next_opening(windows, now);
     let when = next.as_ref().map(|opens| opens.strftime("%a %Y-%m-%d %H:%M %Z").to_string());
     Postponement {
-        reason: reasons::OUTSIDE_WINDOW,
+        reason: Reason::OutsideWindow,
         until: format!("for the next maintenance window, which opens on {}", when.unwrap_or_default()),
         begins: next.as_ref().map(Zoned::timestamp),
     }

@@ -1,6 +1,6 @@
 //! Tests clusters whose data is older than the operator's note on their volumes.
 
-use api::{FixedField, PostgresCluster, SuperuserLogin, conditions::types, names::labels};
+use api::{FixedField, PostgresCluster, SuperuserLogin, health::Kind, names::labels};
 use jiff::Timestamp;
 use operator::{
     build::volume_note,
@@ -39,7 +39,7 @@ fn note(observed: &ObservedCluster) -> String {
 
 fn restore_skipped(observed: &ObservedCluster) -> Option<String> {
     let conditions = compute_status(&StatusInputs::of_observed(observed)).conditions;
-    conditions.into_iter().find(|it| it.type_ == types::RESTORE_SKIPPED).map(|it| it.status)
+    conditions.into_iter().find(|it| it.type_ == Kind::RestoreSkipped).map(|it| it.status)
 }
 
 #[test]
@@ -58,7 +58,7 @@ fn a_storage_class_that_adopted_volumes_do_not_have_is_reported() {
     for (class, is_reported) in [("fast", true), ("slow", false)] {
         cluster.spec.storage.storage_class = Some(class.to_owned());
         let conditions = compute_status(&StatusInputs::of_observed(&observe(&cluster, &objects))).conditions;
-        let valid = conditions.into_iter().find(|it| it.type_ == types::SPEC_VALID).unwrap();
+        let valid = conditions.into_iter().find(|it| it.type_ == Kind::SpecValid).unwrap();
         assert_eq!(valid.message.contains("keep the class slow"), is_reported, "{}", valid.message);
     }
 }
@@ -135,11 +135,7 @@ fn only_a_cluster_that_was_created_for_a_restore_is_not_ready_without_it() {
     let objects = left_behind(1, Some(note(&observe(&living(""), &left_behind(1, None)))));
     let status = |cluster: &_| compute_status(&StatusInputs::of_observed(&observe(cluster, &objects)));
     let reason = |cluster: &_| {
-        status(cluster)
-            .conditions
-            .into_iter()
-            .find(|it| it.type_ == types::RESTORE_SKIPPED)
-            .map(|it| it.reason)
+        status(cluster).conditions.into_iter().find(|it| it.type_ == Kind::RestoreSkipped).map(|it| it.reason)
     };
     let edited = |before, after| {
         let mut cluster = PostgresCluster { status: Some(status(&with_spec(before))), ..with_spec(after) };

@@ -2,7 +2,7 @@
 
 use api::{
     AgentRevision, PostgresCluster, PostgresClusterStatus,
-    conditions::types,
+    health::Kind,
     names::labels::{AGENT_REVISION, RESTARTED_AT},
 };
 use jiff::Timestamp;
@@ -63,7 +63,7 @@ fn restarted(spec: &str) -> PostgresCluster {
     cluster
 }
 
-fn describe(status: &PostgresClusterStatus, type_: &str) -> String {
+fn describe(status: &PostgresClusterStatus, type_: Kind) -> String {
     let found = status.conditions.iter().find(|condition| condition.type_ == type_);
     found.map_or_default(|it| format!("{} {}: {}", it.status, it.reason, it.message))
 }
@@ -74,8 +74,8 @@ fn members_learn_of_a_new_revision_only_when_no_older_agent_can_come_back() {
     let (kept, status) = reconcile(&with_spec(""), &running(5));
     assert_eq!((oldest(&kept), kept.choices.agent_image.as_str()), (AgentRevision(5), OLD_IMAGE));
     assert_eq!(status.pinned.as_ref().unwrap().oldest_agent, AgentRevision(5));
-    assert!(describe(&status, types::AGENT_OUTDATED).starts_with("True OlderRevision"));
-    assert!(describe(&status, types::SPEC_VALID).starts_with("True"));
+    assert!(describe(&status, Kind::AgentOutdated).starts_with("True OlderRevision"));
+    assert!(describe(&status, Kind::SpecValid).starts_with("True"));
 
     let cluster = restarted("");
     let (begun, _) = reconcile(&cluster, &running(5));
@@ -132,10 +132,10 @@ fn an_unknown_revision_never_counts_as_an_old_one() {
 fn a_user_states_the_revision_of_an_image_and_can_remove_the_image_again() {
     let mut cluster = with_spec(OWN);
     let objects = rolled_out(&accepted(OWN));
-    assert!(describe(&reconcile(&cluster, &objects).1, types::AGENT_OUTDATED).contains(AGENT_REVISION));
+    assert!(describe(&reconcile(&cluster, &objects).1, Kind::AgentOutdated).contains(AGENT_REVISION));
     cluster.metadata.annotations = Some([(AGENT_REVISION.to_owned(), "6".to_owned())].into());
     let (mut stated, status) = reconcile(&cluster, &objects);
-    assert_eq!(describe(&status, types::AGENT_OUTDATED), "");
+    assert_eq!(describe(&status, Kind::AgentOutdated), "");
 
     (stated.choices.agent_image, stated.choices.agent_revision) = (OLD_IMAGE.to_owned(), AgentRevision(3));
     let removed = reconcile(&with_spec(""), &rolled_out(&stated)).0.choices;

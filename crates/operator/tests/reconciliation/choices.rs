@@ -8,7 +8,7 @@ use crate::common::{
 };
 use api::{
     AgentRevision, Pinned, PostgresCluster, PostgresClusterStatus,
-    conditions::reasons,
+    health::Reason,
     names::labels::{IN_PLACE_RESTORE, RESTARTED_AT},
 };
 use jiff::Timestamp;
@@ -149,7 +149,7 @@ fn a_new_default_image_waits_for_the_window_and_goes_on_after_it() {
     without_one.pods.pop();
     let (held, waiting) = found_at(IN_WINDOW, &cluster, &without_one, &newer_image()).unwrap();
     assert_eq!(held.choices, first, "the roll-out could outlast the window");
-    assert_eq!(waiting.unwrap().postponement.reason, reasons::MEMBERS_MISSING);
+    assert_eq!(waiting.unwrap().postponement.reason, Reason::MembersMissing);
 
     let (begun, waiting) = found_at(IN_WINDOW, &cluster, &observed, &newer_image()).unwrap();
     assert_eq!((begun.image.as_str(), waiting), (NEW, None));
@@ -177,7 +177,7 @@ fn a_restart_of_all_members_brings_the_newest_images_whatever_the_strategy_is() 
     let mut cluster = with_spec("  update: {strategy: manual}");
     let (first, observed) = made();
     let (held, waiting) = found_at(THURSDAY, &cluster, &observed, &newer_image()).unwrap();
-    assert_eq!((held.choices, waiting.unwrap().postponement.reason), (first, reasons::MANUAL));
+    assert_eq!((held.choices, waiting.unwrap().postponement.reason), (first, Reason::Manual));
     cluster.metadata.annotations = Some([(RESTARTED_AT.to_owned(), "now".to_owned())].into());
     assert_eq!(choices(&cluster, &observed, &newer_image()).image.as_deref(), Some(NEW));
     assert_eq!(choices(&cluster, &observed, &newer_operator()).agent_image, newer_operator().agent_image);

@@ -1,6 +1,6 @@
 //! Tests what `spec.proxy` builds and reports. The tests against an API server cover its life cycle.
 
-use api::{AgentRevision, PostgresCluster, conditions::types};
+use api::{AgentRevision, PostgresCluster, health::Kind};
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{apps::v1::Deployment, core::v1::Secret};
 use operator::{
@@ -49,7 +49,7 @@ fn condition(spec: &str, objects: &ObservedObjects) -> String {
     let validation = validate(&observed, &defaults());
     let desired = build::build(&observed, &validation, &OperatorPods::default());
     let inputs = StatusInputs::new(&observed, &validation, desired.as_ref(), &ApplyOutcome::default(), None);
-    let found = compute_status(&inputs).conditions.into_iter().find(|it| it.type_ == types::PROXY_READY);
+    let found = compute_status(&inputs).conditions.into_iter().find(|it| it.type_ == Kind::ProxyReady);
     found.map_or_default(|it| format!("{} {}: {}", it.status, it.reason, it.message))
 }
 

@@ -7,7 +7,7 @@ use crate::common::{
     with_spec,
 };
 use crate::{obstacles::waiting_container, renewal};
-use api::{Phase, PostgresCluster, PostgresClusterStatus};
+use api::{Phase, PostgresCluster, PostgresClusterStatus, health::Reason};
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Condition};
 use kubernetes::{endpoint_slices::SliceState, record::RecordRead};
@@ -99,7 +99,7 @@ fn a_writable_cluster_is_stalled_or_reconciling_until_it_is_as_its_spec_says() {
         (settled(), ""),
         (rolling(), "Reconciling Rolling"),
         (StatusInputs { halted: Some("no image".into()), ..rolling() }, "Stalled FirstMemberUnhealthy"),
-        (StatusInputs { refusal: Some(("Refused", "acks".into())), ..settled() }, "Stalled Refused"),
+        (StatusInputs { refusal: Some((Reason::Refused, "acks".into())), ..settled() }, "Stalled Refused"),
     ] {
         assert_eq!(summary(&compute_status(&inputs)), wanted);
     }
@@ -451,7 +451,7 @@ fn old_minor_versions_are_reported_with_what_to_do() {
     );
 
     let postponement =
-        Postponement { reason: "OutsideWindow", until: "for Sunday".to_owned(), begins: Some(now) };
+        Postponement { reason: Reason::OutsideWindow, until: "for Sunday".to_owned(), begins: Some(now) };
     let (image, current) = ("postgres:17.12".to_owned(), "postgres:17.6".to_owned());
     let postponed = Some(PostponedImage { image, current, postponement });
     let report = ImageReport { postponed, ..known() };

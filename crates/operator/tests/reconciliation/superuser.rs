@@ -4,7 +4,7 @@
 use crate::common::{
     MINIMAL, accepted, cluster, defaults, observed_at, plain_settings, rolled_out, with_spec,
 };
-use api::{MemberSettings, PostgresCluster, SuperuserLogin, names};
+use api::{MemberSettings, PostgresCluster, SuperuserLogin, health::Reason, names};
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::ConfigMap;
 use operator::{
@@ -62,7 +62,10 @@ fn an_older_cluster_keeps_its_login_and_says_what_to_write() {
         let kept = found(&cluster(MINIMAL), &there);
         assert_eq!(login_in_settings(&kept), SuperuserLogin::Network);
         let (reason, message) = kept.superuser_over_network().unwrap();
-        assert!(reason == "KeptFromBefore" && message.contains("write local there"), "{reason}: {message}");
+        assert!(
+            reason == Reason::KeptFromBefore && message.contains("write local there"),
+            "{reason}: {message}"
+        );
         there = written(&kept, &there);
     }
     let asked = found(&with_spec("  postgres: {superuserLogin: network}"), &there);

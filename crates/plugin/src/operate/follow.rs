@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::Result;
 use api::PostgresCluster;
-use api::conditions::types;
+use api::health::{Kind, Reason};
 use indicatif::{ProgressBar, ProgressStyle};
 use tokio::time::Instant;
 
@@ -59,7 +59,7 @@ impl StallWatch {
 
 impl Progress {
     /// The message of a condition, as the state of an operation that goes on.
-    pub(super) fn of_condition(cluster: &PostgresCluster, type_: &str) -> Self {
+    pub(super) fn of_condition(cluster: &PostgresCluster, type_: Kind) -> Self {
         cluster.condition(type_).map_or(Self::Unseen, |it| Self::Running(it.message.clone()))
     }
 
@@ -75,8 +75,8 @@ impl Progress {
         }
         // With the other reasons, the operator applies the rest of the spec.
         let refusal = cluster
-            .condition(types::SPEC_VALID)
-            .filter(|it| it.status == "False" && it.reason == api::conditions::reasons::REFUSED);
+            .condition(Kind::SpecValid)
+            .filter(|it| it.status == "False" && it.reason == Reason::Refused);
         refusal.map(|it| Self::Failed(format!("the operator refuses the spec: {}", it.message)))
     }
 }

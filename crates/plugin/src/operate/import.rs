@@ -1,7 +1,7 @@
 //! `restart` of a cluster that waits for its import: begins another attempt, and follows it.
 
 use anyhow::{Result, bail};
-use api::conditions::types;
+use api::health::Kind;
 use api::requests::{Request as _, Restart};
 use api::{ImportPhase, ImportStatus, PostgresCluster};
 use kube::ResourceExt as _;
@@ -31,8 +31,8 @@ pub(super) fn ensure_not_running(cluster: &PostgresCluster) -> Result<()> {
 
 pub(super) fn progress(cluster: &PostgresCluster) -> Progress {
     let name = cluster.name_any();
-    if members::has_status(cluster, types::READY, "True") {
-        let doubt = [types::IMPORT_SKIPPED, types::IMPORT_SOURCE_CHANGED]
+    if members::has_status(cluster, Kind::Ready, "True") {
+        let doubt = [Kind::ImportSkipped, Kind::ImportSourceChanged]
             .into_iter()
             .find_map(|type_| cluster.condition(type_).filter(|it| it.status != "False"));
         return match doubt {
@@ -49,7 +49,7 @@ pub(super) fn progress(cluster: &PostgresCluster) -> Progress {
             Some(percent) if import.phase == ImportPhase::Rows => Progress::Percent(percent),
             _ => Progress::Running(import.phase.describe().to_owned()),
         },
-        _ => Progress::of_condition(cluster, types::READY),
+        _ => Progress::of_condition(cluster, Kind::Ready),
     }
 }
 

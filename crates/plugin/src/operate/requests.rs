@@ -1,7 +1,7 @@
 //! `switchover`, `restart`, `reclone`, `replace-volumes` and `promote`: the operations that an annotation asks for.
 
 use anyhow::{Context, Result, bail, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::requests::{Promote, Reclone, ReplaceVolumes, Request, RequestState, Restart, Switchover};
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -99,7 +99,7 @@ pub(crate) async fn promote(connection: &Connection, arguments: &cli::MemberOper
         None => current_epoch(&cluster.object)?,
     };
     // The status may be stale, so only the members can refuse.
-    if members::has_status(&cluster.object, types::READY, "True") {
+    if members::has_status(&cluster.object, Kind::Ready, "True") {
         terminal::note(&format!(
             "the status says that a leader accepts writes; if so, use `kubectl matriarch switchover {} -n {} --to {member}`, which loses nothing",
             cluster.name(),
@@ -137,7 +137,7 @@ fn when_ready(cluster: &PostgresCluster, text: String) -> Progress {
     if members::accepts_writes(cluster) {
         Progress::Done(text)
     } else {
-        Progress::of_condition(cluster, types::READY)
+        Progress::of_condition(cluster, Kind::Ready)
     }
 }
 

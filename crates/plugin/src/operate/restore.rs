@@ -1,7 +1,7 @@
 //! `restore --as`: creates a second cluster from the backups of the first, with a copy of its spec.
 
 use anyhow::{Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::{self, labels};
 use api::{DeletionPolicy, PostgresCluster, Restore, RestoreTarget};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -151,21 +151,21 @@ pub(super) fn progress(copy: &PostgresCluster, advise: impl Fn(&str) -> String) 
         Some(obstacle) => return obstacle,
         None => {}
     }
-    if let Some(taken) = copy.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
+    if let Some(taken) = copy.condition(Kind::SpecValid).filter(|it| it.status == "False") {
         return stays(&taken.message);
     }
-    let Some(ready) = copy.condition(types::READY) else { return Progress::Unseen };
+    let Some(ready) = copy.condition(Kind::Ready) else { return Progress::Unseen };
     // The volumes of an earlier cluster of this name have writes that the backups lack, or other data altogether.
-    if let Some(skipped) = copy.condition(types::RESTORE_SKIPPED) {
+    if let Some(skipped) = copy.condition(Kind::RestoreSkipped) {
         return stays(&format!(
             "nothing was restored, because {name} found the data of an earlier cluster ({})",
             skipped.message
         ));
     }
-    if ready.reason == reasons::CANNOT_INITIALISE {
+    if ready.reason == Reason::CannotInitialise {
         return stays(&ready.message);
     }
-    match copy.condition(types::RESTORED).filter(|_| ready.status == "True") {
+    match copy.condition(Kind::Restored).filter(|_| ready.status == "True") {
         None => Progress::Running(ready.message.clone()),
         Some(it) if it.status == "True" => {
             Progress::Done(format!("{name} accepts connections, and makes no backups yet: {}", it.message))

@@ -1,7 +1,7 @@
 //! `shadow`: sets the annotation that holds the shadows of a pool, and waits until they obey it.
 
 use anyhow::{Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::labels;
 use api::{PoolRole, PostgresCluster};
 use kube::ResourceExt as _;
@@ -42,7 +42,7 @@ pub(crate) async fn set_replay(connection: &Connection, arguments: &cli::Shadow)
             now.annotations().get(&annotation) == Some(&value),
             "somebody has changed the annotation {annotation}"
         );
-        let refusal = now.condition(types::SPEC_VALID).filter(|it| it.reason == reasons::REPLAY_REFUSED);
+        let refusal = now.condition(Kind::SpecValid).filter(|it| it.reason == Reason::ReplayRefused);
         let mut all: Vec<Progress> = shadows.iter().map(|it| progress(&now, it, &arguments.replay)).collect();
         let unfinished = all.iter().position(|it| !matches!(it, Progress::Done(_)));
         Ok(match (all.swap_remove(unfinished.unwrap_or_default()), refusal) {

@@ -1,7 +1,7 @@
 //! `stop` and `start`, which set `spec.instances`.
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::labels::INSTANCES_BEFORE_STOP;
 use api::{Phase, PostgresCluster};
 use kube::ResourceExt as _;
@@ -28,7 +28,7 @@ pub(crate) async fn stop(connection: &Connection, arguments: &cli::Operation) ->
         Ok(match obstacle(&now, 0) {
             Some(obstacle) => obstacle,
             None if is_stopped => Progress::Done(format!("{} is stopped; its volumes stay", now.name_any())),
-            None => Progress::of_condition(&now, types::PROGRESSING),
+            None => Progress::of_condition(&now, Kind::Progressing),
         })
     })
     .await
@@ -53,14 +53,14 @@ pub(crate) async fn start(connection: &Connection, arguments: &cli::Start) -> Re
         let now = cluster.reread().await?;
         Ok(match obstacle(&now, instances) {
             Some(obstacle) => obstacle,
-            None if !members::has_status(&now, types::READY, "True") => {
-                Progress::of_condition(&now, types::READY)
+            None if !members::has_status(&now, Kind::Ready, "True") => {
+                Progress::of_condition(&now, Kind::Ready)
             }
-            None if members::has_status(&now, types::PROGRESSING, "True") => {
-                Progress::of_condition(&now, types::PROGRESSING)
+            None if members::has_status(&now, Kind::Progressing, "True") => {
+                Progress::of_condition(&now, Kind::Progressing)
             }
-            None => match now.condition(types::DEGRADED).filter(|it| it.status == "True") {
-                Some(it) if it.reason == reasons::MEMBERS_MISSING => Progress::Running(it.message.clone()),
+            None => match now.condition(Kind::Degraded).filter(|it| it.status == "True") {
+                Some(it) if it.reason == Reason::MembersMissing => Progress::Running(it.message.clone()),
                 Some(it) => Progress::Doubtful(format!("{name} accepts writes, but {}", it.message)),
                 None => Progress::Done(format!("{name} accepts writes, and all members are ready")),
             },
@@ -82,9 +82,9 @@ fn obstacle(cluster: &PostgresCluster, wanted: i32) -> Option<Progress> {
             "somebody, such as a GitOps tool, has set spec.instances to {instances}"
         )));
     }
-    let needs_correction = [reasons::CANNOT_INITIALISE, reasons::RESTORE_SKIPPED, reasons::IMPORT_INCOMPLETE];
+    let needs_correction = [Reason::CannotInitialise, Reason::RestoreSkipped, Reason::ImportIncomplete];
     let stuck = cluster
-        .condition(types::READY)
-        .filter(|it| wanted > 0 && needs_correction.contains(&it.reason.as_str()));
+        .condition(Kind::Ready)
+        .filter(|it| wanted > 0 && needs_correction.iter().any(|reason| it.reason == *reason));
     Progress::of_obstacle(cluster).or_else(|| stuck.map(|it| Progress::Failed(it.message.clone())))
 }

@@ -6,7 +6,7 @@ mod upgrade;
 mod waits;
 
 use anyhow::Result;
-use api::conditions::types;
+use api::health::Kind;
 use api::{PoolRole, PostgresCluster};
 use console::style;
 use ha::{Postgres, Record};
@@ -96,7 +96,7 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
         None if record.is_some() => "The cluster has had no leader yet; the first primary is being made.".to_owned(),
         None => "The cluster's Lease is missing or unreadable, so nobody can be elected; see docs/failover.md#a-lost-record.".to_owned(),
     };
-    if let Some(ready) = cluster.condition(types::READY).filter(|it| it.status != "True")
+    if let Some(ready) = cluster.condition(Kind::Ready).filter(|it| it.status != "True")
         && leader.is_some()
         && !commits_wait
     {
@@ -111,13 +111,13 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
         );
     }
     let (accepts_writes, outcome) = match state {
-        _ if is_standby_site && members::has_status(cluster, types::STANDBY_SITE_CURRENT, "True") => {
+        _ if is_standby_site && members::has_status(cluster, Kind::StandbySiteCurrent, "True") => {
             (Some(false), Outcome::Success)
         }
         _ if commits_wait || is_standby_site => (Some(false), Outcome::NeedsAttention),
         _ if leader.as_deref().is_some_and(|it| faulty.contains(&it)) => (None, Outcome::NeedsAttention),
         // A leader that lets clients in may still lack its route, or standbys for its commits.
-        Some(LeaderState::Serving) if members::has_status(cluster, types::READY, "True") => {
+        Some(LeaderState::Serving) if members::has_status(cluster, Kind::Ready, "True") => {
             (Some(true), Outcome::Success)
         }
         Some(LeaderState::NotServing) => (Some(false), Outcome::NeedsAttention),
@@ -147,7 +147,7 @@ fn explain(cluster: &PostgresCluster, record: Option<&Record>, pods: &[Pod], age
             }),
         name,
     };
-    let [nodes, zones] = [types::NODE_SHARED, types::SURVIVES_ZONE_LOSS]
+    let [nodes, zones] = [Kind::NodeShared, Kind::SurvivesZoneLoss]
         .map(|type_| leader.as_ref().and(cluster.condition(type_)).map(|it| it.message.clone()));
     Explanation {
         members: members::names(cluster).into_iter().map(member).collect(),

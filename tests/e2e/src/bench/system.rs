@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
 use api::DurabilityMode;
-use api::conditions::types::PROXY_READY;
+use api::health::Kind;
 use api::names::{self, labels};
 use k8s_openapi::api::core::v1::Pod;
 use kube::ResourceExt;
@@ -141,7 +141,7 @@ impl System for Matriarch {
     async fn wait_until_whole(&self, world: &E2eWorld, timeout: Duration) -> Result<Victim> {
         let seen = self.cluster.wait_until_whole(world, self.instances, timeout).await?;
         if seen.cluster.as_ref().is_some_and(|cluster| cluster.spec.proxy.is_some()) {
-            expect_condition(world, &self.cluster, PROXY_READY, "True", "2 of 2").await?;
+            expect_condition(world, &self.cluster, Kind::ProxyReady, "True", "2 of 2").await?;
         }
         let victim = Victim::of(&self.cluster, seen.leader_pod()?)?;
         Ok(Victim { operator: Some(self.operator.clone()), ..victim })

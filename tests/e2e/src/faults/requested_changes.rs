@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use api::PostgresCluster;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::labels;
 use kube::Api;
 use serde_json::{Value, json};
@@ -57,9 +57,9 @@ pub(super) async fn revert(world: &E2eWorld, asked: &RequestedChange) -> Result<
     wait::until("the operator has nothing left to do", HEAL_TIMEOUT, async || {
         let found = resources.get(&asked.cluster).await?;
         let status = found.status.unwrap_or_default();
-        let progressing = status.conditions.iter().find(|condition| condition.type_ == types::PROGRESSING);
+        let progressing = status.conditions.iter().find(|condition| condition.type_ == Kind::Progressing);
         let settled = progressing.is_some_and(|progressing| {
-            progressing.reason == reasons::SETTLED
+            progressing.reason == Reason::Settled
                 && progressing.observed_generation == found.metadata.generation
         });
         wait::when(settled, || format!("{progressing:?}"))

@@ -3,7 +3,7 @@
 use std::mem::{Discriminant, discriminant};
 use std::time::{Duration, Instant};
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::{Phase, PostgresClusterStatus};
 
 pub(super) const LIMIT: Duration = Duration::from_secs(30);
@@ -24,12 +24,12 @@ pub(super) enum Observation {
 
 impl Observation {
     pub(super) fn of(status: &PostgresClusterStatus, has_written: bool) -> Self {
-        let ready = status.conditions.iter().find(|it| it.type_ == types::READY);
+        let ready = status.conditions.iter().find(|it| it.type_ == Kind::Ready);
         let (Some(phase), Some(ready)) = (status.phase, ready) else { return Self::Unknown };
         let promises = phase == Phase::Healthy || ready.status == "True";
         // A skipped restore objects to the data, and says that the cluster goes on.
         let denies = matches!(phase, Phase::NoMaster | Phase::FailingOver | Phase::Stopped)
-            || (ready.status == "False" && ready.reason != reasons::RESTORE_SKIPPED);
+            || (ready.status == "False" && ready.reason != Reason::RestoreSkipped);
         let quote = format!("{phase:?}, Ready={} ({}: {})", ready.status, ready.reason, ready.message);
         match has_written {
             false if promises => Self::PromiseWithoutWrites(quote),

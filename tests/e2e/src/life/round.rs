@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::backups::BackupPhase;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::{PostgresBackup, PostgresCluster};
 use kube::api::ListParams;
 
@@ -115,8 +115,8 @@ async fn is_settled(life: &Life<'_>) -> Result<bool> {
     let status = cluster.status.unwrap_or_default();
     Ok(status.phase == Some(api::Phase::Healthy)
         && status.conditions.iter().any(|it| {
-            it.type_ == types::PROGRESSING
-                && it.reason == reasons::SETTLED
+            it.type_ == Kind::Progressing
+                && it.reason == Reason::Settled
                 && it.observed_generation == generation
         }))
 }

@@ -1,7 +1,7 @@
 //! Tests that clients can reach the cluster at every address and supported name, and verify its certificate.
 
 use anyhow::{Context, Result};
-use api::conditions::types;
+use api::health::Kind;
 use jiff::Timestamp;
 use k8s_openapi::api::core::v1::{Pod, Service};
 use serde_json::json;
@@ -20,7 +20,7 @@ pub(crate) async fn reach_services(world: &E2eWorld) -> Result<()> {
     let cluster = world.new_cluster().await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     cluster.patch(world, &json!({"spec": {"services": {"ipFamilyPolicy": "PreferDualStack"}}})).await?;
-    expect_condition(world, &cluster, types::SPEC_VALID, "True", "").await?;
+    expect_condition(world, &cluster, Kind::SpecValid, "True", "").await?;
     reach_each_address(world, &cluster).await?;
     run_fault_on(world, &cluster, Fault::Delete, 3).await?;
     reach_each_address(world, &cluster).await?;
@@ -64,7 +64,7 @@ pub(crate) async fn use_foreign_certificate(world: &E2eWorld) -> Result<()> {
     let change = json!({"spec": {"instances": 2, "durability": {"whenShort": "block"}, "tls": tls}});
     let cluster = Cluster::minimal(world, &namespace, &change).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
-    expect_condition(world, &cluster, types::CERTIFICATES_VALID, "False", "there is no Secret").await?;
+    expect_condition(world, &cluster, Kind::CertificatesValid, "False", "there is no Secret").await?;
     let service = world.api::<Service>(&namespace).get(&cluster.write_service).await?;
     let address = service.spec.and_then(|spec| spec.cluster_ip).context("the Service has no address")?;
 

@@ -41,7 +41,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::backups::StoredBackup;
-use api::conditions::types;
+use api::health::Kind;
 use api::{BackupStatus, PostgresBackup, PostgresCluster};
 use kube::api::PostParams;
 use serde_json::{Value, json};
@@ -218,7 +218,7 @@ async fn wait_for_backup_within(
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     wait::until(&format!("{} is backed up", cluster.name), timeout, async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();
-        let condition = status.conditions.iter().find(|it| it.type_ == types::BACKUP_HEALTHY);
+        let condition = status.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
         let healthy = condition.is_some_and(|it| it.status == "True");
         Ok(status.backup.clone().filter(|_| healthy).ok_or_else(|| format!("{condition:?}")))
     })

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 
 use crate::client::{ClientOptions, ClientPod, Judgement, gaps, list};
@@ -68,8 +68,8 @@ pub(crate) async fn without_standbys(world: &E2eWorld) -> Result<()> {
         newest.is_some_and(|electorate| electorate.acks >= 1 && !electorate.members.is_empty()),
         "the primary gave up its last standby: {during}"
     );
-    let no_quorum = |it: &Condition| it.status == "False" && it.reason == reasons::NO_QUORUM;
-    cluster.wait_for_condition(world, types::QUORUM_AVAILABLE, no_quorum).await?;
+    let no_quorum = |it: &Condition| it.status == "False" && it.reason == Reason::NoQuorum;
+    cluster.wait_for_condition(world, Kind::QuorumAvailable, no_quorum).await?;
     world.say(format!("nothing acknowledged for {STALL_DURATION:?}, reads went on"));
 
     faults::end_all(world).await?;

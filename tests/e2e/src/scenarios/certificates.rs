@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use api::conditions;
+use api::health;
 use api::names::{self, labels};
 use serde_json::json;
 
@@ -48,9 +48,8 @@ pub(super) async fn replace_authority(world: &E2eWorld, cluster: &Cluster) -> Re
             let trusted = trusted(world, cluster).await?;
             both |= certificates(&trusted) == 2;
             let seen = cluster.snapshot(world).await?;
-            let condition = seen.condition(conditions::types::CERTIFICATES_VALID);
-            let valid =
-                condition.is_some_and(|it| it.status == "True" && it.reason == conditions::reasons::VALID);
+            let condition = seen.condition(health::Kind::CertificatesValid);
+            let valid = condition.is_some_and(|it| it.status == "True" && it.reason == health::Reason::Valid);
             let done = current != old && trusted.trim() == current.trim() && valid;
             Ok(if done {
                 Ok(current)

@@ -4,8 +4,8 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
 use api::databases::ObjectStatus;
+use api::health::Kind;
 use api::names::labels;
 use api::{PostgresDatabase, PostgresRole};
 use kube::api::{Api, DeleteParams, PostParams};
@@ -71,7 +71,7 @@ where
     let ((), took) = wait::timed(&format!("{name} is in PostgreSQL"), READY_TIMEOUT, async || {
         let seen = objects.get(&name).await?;
         let conditions = status(&seen).map_or_default(|status| status.conditions.clone());
-        let ready = conditions.iter().any(|it| it.type_ == types::READY && it.status == "True");
+        let ready = conditions.iter().any(|it| it.type_ == Kind::Ready && it.status == "True");
         wait::when(ready, || format!("{conditions:?}"))
     })
     .await?;

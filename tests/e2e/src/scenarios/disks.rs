@@ -7,7 +7,7 @@ pub(super) mod stalls;
 
 use anyhow::{Context, Result, ensure};
 use api::VolumeFault;
-use api::conditions::types::VOLUME_FAULTY;
+use api::health::Kind;
 use api::names::paths;
 use futures::future::try_join_all;
 use serde_json::json;
@@ -91,13 +91,13 @@ impl<'a> DiskTrial<'a> {
         let is_reported = |seen: &ClusterSnapshot| {
             seen.member_status(&member.pod).and_then(|it| it.volume_fault) == Some(fault)
                 && seen
-                    .condition(VOLUME_FAULTY)
+                    .condition(Kind::VolumeFaulty)
                     .is_some_and(|it| it.status == "True" && it.message.contains(&member.pod))
         };
         let what = format!("{} is reported as {fault:?}", member.pod);
         let seen = self.cluster.wait_until(self.world, &what, HANG_LIMIT, is_reported).await?;
         ensure!(!is_healthy(&seen), "{what}, but the cluster as healthy: {seen}");
-        let message = &seen.condition(VOLUME_FAULTY).context("the condition is missing")?.message;
+        let message = &seen.condition(Kind::VolumeFaulty).context("the condition is missing")?.message;
         self.world.say(message);
         Ok(message.clone())
     }
@@ -113,7 +113,7 @@ impl<'a> DiskTrial<'a> {
         faults::end_all(world).await?;
         self.wait_for_rows().await?;
         judge::wait_for_one_primary(world, cluster, client, MEMBERS, HEAL_TIMEOUT).await?;
-        cluster.wait_until_cleared(world, VOLUME_FAULTY).await?;
+        cluster.wait_until_cleared(world, Kind::VolumeFaulty).await?;
         cluster.wait_until(world, "the cluster is healthy", HEAL_TIMEOUT, is_healthy).await
     }
 

@@ -2,7 +2,7 @@
 //! report each mistake, and a single edit of the spec must correct it.
 
 use anyhow::{Context, Result};
-use api::conditions::types;
+use api::health::Kind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
@@ -11,7 +11,7 @@ use crate::world::E2eWorld;
 
 /// The fields are: cluster name, faulty spec, type of the condition that reports the mistake, words that the
 /// condition's message must contain, and the patch that corrects the spec.
-type Case = (&'static str, Value, &'static str, &'static [&'static str], Value);
+type Case = (&'static str, Value, Kind, &'static [&'static str], Value);
 
 fn cases() -> Vec<Case> {
     let init = |init: Value| json!({"bootstrap": {"init": init}});
@@ -21,35 +21,35 @@ fn cases() -> Vec<Case> {
         (
             "major",
             json!({"image": "rig.test/pg:18"}),
-            types::READY,
+            Kind::Ready,
             &["the image has PostgreSQL 18", "set version: 18"],
             json!({"version": 18}),
         ),
         (
             "unit",
             buffers("256Mi"),
-            types::SPEC_VALID,
+            Kind::SpecValid,
             &["shared_buffers", "256Mi", "correct spec.postgres.parameters"],
             buffers("64MB"),
         ),
         (
             "library",
             libraries(&["not_there"]),
-            types::SPEC_VALID,
+            Kind::SpecValid,
             &["could not access file", "not_there"],
             libraries(&["pg_stat_statements"]),
         ),
         (
             "locale",
             init(json!({"locale": "de_DE.UTF-8"})),
-            types::READY,
+            Kind::Ready,
             &["invalid locale name", "de_DE.UTF-8", "correct spec.bootstrap.init"],
             init(json!({"locale": "C.UTF-8"})),
         ),
         (
             "sql",
             init(json!({"sql": [{"configMap": {"name": "not-there", "key": "a"}}]})),
-            types::READY,
+            Kind::Ready,
             // The operator can produce this message only if it has permission to read ConfigMaps.
             &["there is no ConfigMap not-there", "spec.bootstrap.init.sql"],
             init(json!({"sql": null})),
@@ -75,7 +75,7 @@ pub(crate) async fn corrected(world: &E2eWorld) -> Result<()> {
     for (cluster, condition, words, right) in &clusters {
         let explains =
             |it: &Condition| it.status == "False" && words.iter().all(|word| it.message.contains(word));
-        let reported = cluster.wait_for_condition(world, condition, explains).await;
+        let reported = cluster.wait_for_condition(world, *condition, explains).await;
         let reported = reported.with_context(|| format!("{} does not report its mistake", cluster.name))?;
         world.say(format!("{}: {}", cluster.name, reported.message));
         cluster.patch(world, &json!({"spec": right})).await?;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types::STORAGE_LOW;
+use api::health::Kind;
 use api::names;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use serde_json::{Value, json};
@@ -36,7 +36,7 @@ pub(crate) async fn under_load(world: &E2eWorld) -> Result<()> {
             sql(world, &cluster, ADD_ROWS).await?;
             let mib = sql(world, &cluster, "SELECT pg_database_size('app') >> 20").await?.parse()?;
             let seen = cluster.snapshot(world).await?;
-            if is_done(mib, seen.condition(STORAGE_LOW).is_some_and(|it| it.status == "True")) {
+            if is_done(mib, seen.condition(Kind::StorageLow).is_some_and(|it| it.status == "True")) {
                 world.say(format!("{what} with {mib} MiB of data"));
                 return Ok(());
             }
@@ -45,11 +45,11 @@ pub(crate) async fn under_load(world: &E2eWorld) -> Result<()> {
         anyhow::bail!("never {what}")
     };
     write_until("at the limit", &|_, is_low| is_low).await?;
-    expect_condition(world, &cluster, STORAGE_LOW, "True", "raise spec.storage.autoGrow.limit").await?;
+    expect_condition(world, &cluster, Kind::StorageLow, "True", "raise spec.storage.autoGrow.limit").await?;
     expect_capacity(world, &cluster, 3, "600Mi").await?;
     cluster.patch(world, &manifest("900Mi")).await?;
     expect_capacity(world, &cluster, 3, "900Mi").await?;
-    expect_condition(world, &cluster, STORAGE_LOW, "False", "no member reports").await?;
+    expect_condition(world, &cluster, Kind::StorageLow, "False", "no member reports").await?;
     write_until("beyond the first volume", &|mib, _| mib > FIRST_SIZE_MIB + 50).await?;
     cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?.ensure_untouched_since(&before)?;
     for log in client.finish_with_logs(world, &cluster).await? {

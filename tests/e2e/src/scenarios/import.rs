@@ -1,7 +1,7 @@
 //! Imports a database with the manifest and the commands of `docs/migrate.md`. The source is another cluster.
 
 use anyhow::{Context, Result, bail, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::{ImportPhase, names};
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
@@ -45,8 +45,8 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     manual.set("PASSWORD", &app_secret(world, &old, "password").await?);
     manual.run(&home, "kubectl apply").await?;
     let new = Cluster::apply(world, &home, mistyped).await?;
-    new.wait_for_condition(world, types::READY, |it| {
-        it.reason == reasons::CANNOT_INITIALISE && it.message.contains("shpo")
+    new.wait_for_condition(world, Kind::Ready, |it| {
+        it.reason == Reason::CannotInitialise && it.message.contains("shpo")
     })
     .await?;
     let remedy = user.expect_words(3, "status pg", "correct bootstrap.import.databases").await?;
@@ -55,16 +55,15 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
 
     // The image has no CAs, and the public ones do not know the source.
     new.patch(world, &json!({"spec": {"bootstrap": {"import": {"tlsSecret": null}}}})).await?;
-    new.wait_for_condition(world, types::READY, |it| it.message.contains("certificate verify failed"))
-        .await?;
+    new.wait_for_condition(world, Kind::Ready, |it| it.message.contains("certificate verify failed")).await?;
 
     let new = Cluster::apply(world, &home, manifest).await?;
     let before = wait_for_import(world, &new, 1).await?;
-    expect_condition(world, &new, types::IMPORT_SOURCE_CHANGED, "False", "").await?;
+    expect_condition(world, &new, Kind::ImportSourceChanged, "False", "").await?;
     let report = manual.run(&home, "matriarch status").await?;
     world.say(&report);
     ensure!(report.contains("need a new password:\n    - clerk"), "the report lacks the role clerk");
-    ensure!(!report.contains(types::IMPORT_SKIPPED), "the corrected import counts as skipped");
+    ensure!(!report.contains(Kind::ImportSkipped.as_str()), "the corrected import counts as skipped");
     let (theirs, ours) = (user.sql(&["old"], ORDERS).await?, user.sql(&["pg"], ORDERS).await?);
     ensure!(theirs == ours, "the orders {theirs} became {ours}");
     let uri = app_secret(world, &new, "uri").await?;
@@ -74,11 +73,11 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     let started = async || user.sql(&["pg"], "SELECT pg_postmaster_start_time()").await;
     let first_start = started().await?;
     manual.run(&home, "kubectl delete secret").await?;
-    expect_condition(world, &new, types::PROGRESSING, "False", "").await?;
-    expect_condition(world, &new, types::SPEC_VALID, "True", "").await?;
+    expect_condition(world, &new, Kind::Progressing, "False", "").await?;
+    expect_condition(world, &new, Kind::SpecValid, "True", "").await?;
     let after = new.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
     after.ensure_untouched_since(&before)?;
-    ensure!(after.condition(types::IMPORT_SOURCE_CHANGED).is_none(), "the condition outlives the field");
+    ensure!(after.condition(Kind::ImportSourceChanged).is_none(), "the condition outlives the field");
     ensure!(started().await? == first_start, "PostgreSQL was restarted");
     world.remove_namespace(&home).await
 }
@@ -99,7 +98,7 @@ pub(super) async fn wait_for_import(
     if let Some(failure) = failure(&seen) {
         bail!("the import has failed: {failure}");
     }
-    cluster.wait_for_condition(world, types::READY, |it| it.status == "True").await?;
+    cluster.wait_for_condition(world, Kind::Ready, |it| it.status == "True").await?;
     Ok(seen)
 }
 

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use api::health::Kind;
 use api::names;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::{Patch, PatchParams};
@@ -72,7 +73,7 @@ pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: Option<&str>) -
     make_leader(world, &cluster, "pg-2", 3).await?;
     let client = ClientPod::start(world, &cluster, &ClientOptions::default()).await?;
     request_instances(world, &cluster, 0).await?;
-    expect_condition(world, &cluster, "Ready", "False", "spec.instances is 0").await?;
+    expect_condition(world, &cluster, Kind::Ready, "False", "spec.instances is 0").await?;
     let seen = cluster.snapshot(world).await?;
     let master = seen.status().and_then(|status| status.master.as_ref());
     ensure!(master.is_none(), "the status of a stopped cluster names a primary: {seen}");

@@ -8,7 +8,7 @@ mod feeds;
 pub(crate) mod upgrades;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::requests::{Reclone, Request as _, RequestReason};
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
@@ -190,7 +190,7 @@ impl LeaderChange {
 async fn wait_until_protected(world: &E2eWorld, cluster: &Cluster) -> Result<ClusterSnapshot> {
     let problem = |seen: &ClusterSnapshot| {
         let slots = seen.cluster.as_ref().map_or_default(PostgresCluster::logical_slots);
-        let condition = seen.condition(types::LOGICAL_SLOTS_PROTECTED);
+        let condition = seen.condition(Kind::LogicalSlotsProtected);
         let are_ready = slots.iter().map(|slot| slot.name.as_str()).eq(SLOTS)
             && slots.iter().all(|slot| {
                 slot.database.as_deref() == Some("app")

@@ -4,6 +4,7 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
+use api::health::Kind;
 use api::names;
 use api::requests::{Request as _, Restart};
 use futures::TryStreamExt as _;
@@ -87,7 +88,7 @@ async fn maintain(world: &E2eWorld, cluster: &Cluster, instances: usize) -> Resu
 /// Fails unless the primary has shut down cleanly, according to both the record and PostgreSQL.
 async fn stop_and_start(world: &E2eWorld, cluster: &Cluster, instances: usize) -> Result<()> {
     request_instances(world, cluster, 0).await?;
-    expect_condition(world, cluster, "Ready", "False", "spec.instances is 0").await?;
+    expect_condition(world, cluster, Kind::Ready, "False", "spec.instances is 0").await?;
     let is_empty = |seen: &ClusterSnapshot| seen.pods().next().is_none();
     let stopped = cluster.wait_until(world, "all pods are gone", HEAL_TIMEOUT, is_empty).await?;
     let leader = stopped.record.as_ref().and_then(|record| record.leader.as_ref());

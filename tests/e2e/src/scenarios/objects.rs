@@ -4,7 +4,7 @@ use std::fmt::Debug;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use api::{conditions, names};
+use api::{health, names};
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::core::v1::{ConfigMap, Secret, Service};
@@ -83,8 +83,8 @@ pub(crate) async fn paused(world: &E2eWorld) -> Result<()> {
     let before = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let client = start_bystander(world, &cluster, &before).await?;
     cluster.patch(world, &json!({"spec": {"paused": true}})).await?;
-    let is_paused = |it: &Condition| it.reason == conditions::reasons::PAUSED;
-    cluster.wait_for_condition(world, conditions::types::PROGRESSING, is_paused).await?;
+    let is_paused = |it: &Condition| it.reason == health::Reason::Paused;
+    cluster.wait_for_condition(world, health::Kind::Progressing, is_paused).await?;
     let budget = names::disruption_budget(&cluster.name);
     let budgets = world.api::<PodDisruptionBudget>(&cluster.namespace);
     budgets.delete(&budget, &DeleteParams::default()).await?;

@@ -2,6 +2,7 @@
 //! rows that were kept for queries on standbys.
 
 use anyhow::{Result, ensure};
+use api::health::Kind;
 use api::names;
 use serde_json::json;
 
@@ -42,7 +43,7 @@ pub(crate) async fn scaled_again(world: &E2eWorld) -> Result<()> {
     let count = wait::until("the member that was away is ready", HEAL_TIMEOUT, async || {
         let seen = cluster.snapshot(world).await?;
         if !seen.member(&back).is_some_and(|member| member.ready) {
-            return Ok(Err(format!("{seen}, {:?}", seen.condition("Degraded"))));
+            return Ok(Err(format!("{seen}, {:?}", seen.condition(Kind::Degraded))));
         }
         Ok(Ok(sql_on(world, &cluster, &back, "select count(*) from written").await))
     })

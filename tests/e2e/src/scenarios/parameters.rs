@@ -37,7 +37,7 @@ pub(crate) async fn changed(world: &E2eWorld) -> Result<()> {
         let steps = watch_restart_order(world, &cluster, value).await?;
         world.say(format!("max_connections {value}: restarted {order}; {steps}"));
         judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
-        cluster.wait_until_cleared(world, api::conditions::types::PENDING_RESTART).await?;
+        cluster.wait_until_cleared(world, api::health::Kind::PendingRestart).await?;
         client.report_gap(world, "gap", since, std::time::Duration::from_secs(3)).await?;
     }
     ensure!(start_times(world, &cluster, &client).await? != began, "nobody was restarted");

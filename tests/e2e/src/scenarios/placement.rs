@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kube::Api;
 use kube::api::PostParams;
@@ -28,19 +28,19 @@ pub(crate) async fn on_uneven_nodes(world: &E2eWorld) -> Result<()> {
     let resources = json!({"requests": {"cpu": "10m"}});
     let spec = json!({"spec": {"resources": resources, "proxy": {"resources": resources}}});
     let cluster = Cluster::minimal(world, &namespace, &spec).await?;
-    expect_condition(world, &cluster, types::PROXY_READY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::ProxyReady, "True", "").await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
     let used: BTreeSet<_> = seen.members.iter().map(|member| &member.node).collect();
-    let shared = seen.condition(types::NODE_SHARED);
+    let shared = seen.condition(Kind::NodeShared);
     ensure!(used.len() == 3 && shared.is_none(), "members are on {used:?}: {shared:?}");
 
     let scheduling = json!({"nodeSelector": {"kubernetes.io/hostname": emptiest}});
     let spec = json!({"spec": {"resources": resources, "scheduling": scheduling, "proxy": {"scheduling": scheduling}}});
     let cluster = Cluster::minimal(world, &world.namespace("together").await?, &spec).await?;
     cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;
-    expect_condition(world, &cluster, types::PROXY_READY, "True", "").await?;
-    expect_condition(world, &cluster, types::NODE_SHARED, "True", "pg-0, pg-1, pg-2 share").await?;
-    expect_condition(world, &cluster, types::NODE_SHARED, "True", "all proxies").await
+    expect_condition(world, &cluster, Kind::ProxyReady, "True", "").await?;
+    expect_condition(world, &cluster, Kind::NodeShared, "True", "pg-0, pg-1, pg-2 share").await?;
+    expect_condition(world, &cluster, Kind::NodeShared, "True", "all proxies").await
 }
 
 async fn reserve_half_of_cpu(world: &E2eWorld, namespace: &str, node: &str) -> Result<()> {
@@ -81,7 +81,7 @@ async fn lose_leaders_zone(world: &E2eWorld) -> Result<()> {
         switch_over(world, &cluster, Some(paired.name.clone())).await?;
     }
     // Commits leave the leader's node by default, and here that is its zone.
-    expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "True", "").await?;
+    expect_condition(world, &cluster, Kind::SurvivesZoneLoss, "True", "").await?;
     run_fault_on(world, &cluster, Fault::NodePower, 4).await?;
     world.remove_namespace(&namespace).await?;
     Box::pin(leave_zone_of_two_nodes(world)).await
@@ -94,9 +94,9 @@ async fn leave_zone_of_two_nodes(world: &E2eWorld) -> Result<()> {
     if seen.leader_pod()?.node.as_deref() == Some("node2") {
         switch_over(world, &cluster, None).await?;
     }
-    expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "False", "acrossZones: true").await?;
+    expect_condition(world, &cluster, Kind::SurvivesZoneLoss, "False", "acrossZones: true").await?;
     cluster.patch(world, &json!({"spec": {"durability": {"acrossZones": true}}})).await?;
-    expect_condition(world, &cluster, types::SURVIVES_ZONE_LOSS, "True", "").await
+    expect_condition(world, &cluster, Kind::SurvivesZoneLoss, "True", "").await
 }
 
 /// Only `node2` has a zone of its own.
@@ -118,8 +118,8 @@ async fn wait_for_third_zone(world: &E2eWorld) -> Result<()> {
     let page = include_str!("../../../../docs/reference/placement.md");
     let spread = ManualWalkthrough::new(world, &[page]).await?.yaml("minDomains")?;
     let cluster = Cluster::minimal(world, &world.namespace("spread").await?, &spread).await?;
-    expect_condition(world, &cluster, types::READY, "True", "").await?;
-    expect_condition(world, &cluster, types::DEGRADED, "True", "topology spread constraints").await?;
+    expect_condition(world, &cluster, Kind::Ready, "True", "").await?;
+    expect_condition(world, &cluster, Kind::Degraded, "True", "topology spread constraints").await?;
 
     label_zones(world, true).await?;
     let seen = cluster.wait_until_whole(world, 3, FORM_TIMEOUT).await?;

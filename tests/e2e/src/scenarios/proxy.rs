@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::ProxyMode;
-use api::conditions::types;
+use api::health::Kind;
 use api::names::{self, labels};
 use api::requests::{Request as _, Restart};
 use k8s_openapi::api::core::v1::{Pod, Service};
@@ -58,7 +58,7 @@ pub(crate) async fn comes_and_goes(world: &E2eWorld) -> Result<()> {
         bench.open_session(&bench.uri(PROXIED_READS).await?).await?,
         with_sidecar.open_session(sidecar::FOR_WRITES).await?,
     ];
-    expect_condition(world, &cluster, types::PROXY_OUTDATED, "False", "").await?;
+    expect_condition(world, &cluster, Kind::ProxyOutdated, "False", "").await?;
     bench.create_tables(&uri).await?;
     let writer = bench.start_pgbench(&uri, WRITES, "prepared").await?;
     let before = switch_over(world, &cluster, None).await?;
@@ -220,7 +220,7 @@ async fn create_with(world: &E2eWorld, proxy: &serde_json::Value) -> Result<Clus
 }
 
 pub(super) async fn wait_for_proxies(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
-    expect_condition(world, cluster, types::PROXY_READY, "True", "2 of 2").await
+    expect_condition(world, cluster, Kind::ProxyReady, "True", "2 of 2").await
 }
 
 pub(super) async fn proxies(world: &E2eWorld, cluster: &Cluster) -> Result<Vec<MemberPod>> {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use serde_json::{Value, json};
 
@@ -34,7 +34,7 @@ pub(crate) async fn bad_parameter(world: &E2eWorld) -> Result<()> {
     let since = now();
     cluster.set_parameter(world, "shared_buffers", "a lot").await?;
     let refuses = |it: &Condition| is_refusal(&it.status, &it.reason, &it.message);
-    let refusal = cluster.wait_for_condition(world, types::SPEC_VALID, refuses).await?;
+    let refusal = cluster.wait_for_condition(world, Kind::SpecValid, refuses).await?;
     world.say(format!("reported: {}", refusal.message));
     let meanwhile = current_values(world, &cluster).await?;
     ensure!(meanwhile == good, "shared_buffers was {good:?} and is {meanwhile:?}");
@@ -64,7 +64,7 @@ pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     let since = now();
     cluster.patch(world, &json!({"spec": {"image": missing, "imagePullPolicy": "Never"}})).await?;
     let is_halted = |it: &Condition| it.status == "True" && it.message.contains(missing);
-    cluster.wait_for_condition(world, types::ROLL_OUT_HALTED, is_halted).await?;
+    cluster.wait_for_condition(world, Kind::RollOutHalted, is_halted).await?;
     let seen = cluster.snapshot(world).await?;
     let bad = seen.members.iter().filter(|member| member.image.as_deref() == Some(missing)).count();
     ensure!(bad <= 1, "{bad} members got the bad image: {seen}");
@@ -81,7 +81,7 @@ pub(crate) async fn missing_image(world: &E2eWorld) -> Result<()> {
     ensure!(halted.members.iter().all(|member| member.image.as_deref() == Some(&image)), "{halted}");
 
     cluster.patch(world, &json!({"spec": {"image": null, "imagePullPolicy": null}})).await?;
-    cluster.wait_until_cleared(world, types::ROLL_OUT_HALTED).await?;
+    cluster.wait_until_cleared(world, Kind::RollOutHalted).await?;
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     after.ensure_same_leader(&before)?;
     ensure_unharmed(world, &before, &after, &client.summary(world, Some(since)).await?)?;
@@ -129,8 +129,8 @@ pub(crate) async fn unready_side_car(world: &E2eWorld) -> Result<()> {
         it.message.contains("shipper")
             && before.members.iter().all(|member| it.message.contains(&member.name))
     };
-    world.say(cluster.wait_for_condition(world, types::DEGRADED, names_all).await?.message);
-    cluster.wait_for_condition(world, types::READY, |it: &Condition| it.status == "True").await?;
+    world.say(cluster.wait_for_condition(world, Kind::Degraded, names_all).await?.message);
+    cluster.wait_for_condition(world, Kind::Ready, |it: &Condition| it.status == "True").await?;
     let after = replace_pods(Value::Null, &before).await?;
     ensure_unharmed(world, &before, &after, &client.summary(world, Some(since)).await?)?;
     client.finish(world, &cluster).await
@@ -139,7 +139,7 @@ pub(crate) async fn unready_side_car(world: &E2eWorld) -> Result<()> {
 fn is_refusal(status: &str, reason: &str, message: &str) -> bool {
     let words = ["shared_buffers", "last good ones stay in force", "correct spec.postgres.parameters"];
     status == "False"
-        && reason == reasons::PARAMETERS_REFUSED
+        && reason == Reason::ParametersRefused.as_str()
         && words.iter().all(|word| message.contains(word))
 }
 

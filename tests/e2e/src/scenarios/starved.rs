@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
 use api::PostgresBackup;
-use api::conditions::types;
+use api::health::Kind;
 use api::requests::{Request as _, RequestState, Switchover};
 use futures::future::try_join_all;
 use k8s_openapi::api::core::v1::Pod;
@@ -97,10 +97,10 @@ async fn stall_in_turn(world: &E2eWorld, containers: &Containers, during: Durati
 
 fn check_health(seen: &ClusterSnapshot) -> Result<(), String> {
     for (type_, status) in [
-        (types::READY, "True"),
-        (types::DEGRADED, "False"),
-        (types::PROXY_READY, "True"),
-        (types::BACKUP_HEALTHY, "True"),
+        (Kind::Ready, "True"),
+        (Kind::Degraded, "False"),
+        (Kind::ProxyReady, "True"),
+        (Kind::BackupHealthy, "True"),
     ] {
         let condition = seen.condition(type_);
         if condition.is_none_or(|it| it.status != status) {

@@ -5,7 +5,7 @@ pub(super) mod rotation;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names;
 use k8s_openapi::api::core::v1::Secret;
 use kube::Api;
@@ -42,7 +42,7 @@ pub(crate) async fn share_a_cluster(world: &E2eWorld) -> Result<()> {
 
     let grants = json!([{"role": "reports", "access": "read", "namespace": b}]);
     teams.set_grants(world, &grants).await?;
-    expect(world, (a, DATABASE, "shop"), types::READY, "True", "").await?;
+    expect(world, (a, DATABASE, "shop"), Kind::Ready, "True", "").await?;
     ensure!(teams.run_as(world, b, "reports", READ).await? == ROW);
 
     for keeps_secret in [true, false] {
@@ -56,8 +56,8 @@ pub(crate) async fn share_a_cluster(world: &E2eWorld) -> Result<()> {
         }
         teams.create(world, (a, ROLE, "shop"), json!({})).await?;
         teams.create(world, (a, DATABASE, "shop"), json!({"owner": "shop"})).await?;
-        expect(world, (a, ROLE, "shop"), types::READY, "True", "").await?;
-        expect(world, (a, DATABASE, "shop"), types::READY, "True", "").await?;
+        expect(world, (a, ROLE, "shop"), Kind::Ready, "True", "").await?;
+        expect(world, (a, DATABASE, "shop"), Kind::Ready, "True", "").await?;
         ensure!(teams.run_as(world, a, "shop", READ).await? == ROW);
     }
     teams.expect_denied(world).await?;
@@ -88,7 +88,7 @@ impl Teams {
         }
         teams.create(world, (&teams.a, DATABASE, "shop"), json!({"owner": "shop"})).await?;
         for resource in roles.into_iter().chain([(teams.a.as_str(), DATABASE, "shop")]) {
-            expect(world, resource, types::READY, "True", "").await?;
+            expect(world, resource, Kind::Ready, "True", "").await?;
         }
         teams.run_as(world, &teams.a, "shop", &format!("CREATE TABLE cards AS SELECT '{ROW}'")).await?;
         teams.create(world, (&teams.a, ROLE, "reports"), json!({})).await?;
@@ -99,7 +99,7 @@ impl Teams {
     /// Lets team B's role `audit` read. Returns the state that an upgrade or a restore must keep.
     pub(super) async fn grant_by_namespace(&self, world: &E2eWorld, cluster: &Cluster) -> Result<String> {
         self.set_grants(world, &json!([{"role": "audit", "namespace": self.b, "access": "read"}])).await?;
-        expect(world, (&self.a, DATABASE, "shop"), types::READY, "True", "").await?;
+        expect(world, (&self.a, DATABASE, "shop"), Kind::Ready, "True", "").await?;
         Self::objects(world, cluster).await
     }
 
@@ -114,13 +114,13 @@ impl Teams {
         let role = (self.a.as_str(), ROLE, "shop");
         resources(world, &self.a, ROLE).delete("shop", &DeleteParams::default()).await?;
         self.create(world, role, json!({})).await?;
-        expect(world, role, types::READY, "True", "").await
+        expect(world, role, Kind::Ready, "True", "").await
     }
 
     /// The roles and the database are the same objects with the same passwords, and still read the row.
     pub(super) async fn expect_kept(&self, world: &E2eWorld, cluster: &Cluster, before: &str) -> Result<()> {
         for (namespace, role) in [(&self.a, "shop"), (&self.b, "audit")] {
-            expect(world, (namespace, ROLE, role), types::READY, "True", "").await?;
+            expect(world, (namespace, ROLE, role), Kind::Ready, "True", "").await?;
             // After a restore in place, the role is closed until its resource has been applied again.
             wait::until("the role reads the row", TIMEOUT, async || {
                 let read = self.run_as(world, namespace, role, READ).await;
@@ -148,7 +148,7 @@ impl Teams {
         self.create(world, (&self.a, ROLE, "former"), policy.clone()).await?;
         for (kind, name) in [(DATABASE, "shop"), (ROLE, "shop"), (ROLE, "former")] {
             merge_patch(&resources(world, &self.a, kind), name, &json!({"spec": policy})).await?;
-            expect(world, (&self.a, kind, name), types::READY, "True", "").await?;
+            expect(world, (&self.a, kind, name), Kind::Ready, "True", "").await?;
         }
         Ok(())
     }
@@ -172,8 +172,8 @@ impl Teams {
     }
 
     async fn expect_isolation(&self, world: &E2eWorld) -> Result<()> {
-        expect(world, (&self.a, DATABASE, "shop"), types::READY, "False", &self.b).await?;
-        expect(world, (&self.a, ROLE, "reports"), types::READY, "False", &self.b).await?;
+        expect(world, (&self.a, DATABASE, "shop"), Kind::Ready, "False", &self.b).await?;
+        expect(world, (&self.a, ROLE, "reports"), Kind::Ready, "False", &self.b).await?;
         self.expect_denied(world).await
     }
 
@@ -237,14 +237,14 @@ pub(super) fn resources(world: &E2eWorld, namespace: &str, kind: &str) -> Api<Dy
 }
 
 /// Waits for a condition of the resource's current generation whose message contains `words`.
-async fn expect(world: &E2eWorld, resource: Named<'_>, type_: &str, status: &str, words: &str) -> Result<()> {
+async fn expect(world: &E2eWorld, resource: Named<'_>, type_: Kind, status: &str, words: &str) -> Result<()> {
     let (namespace, kind, name) = resource;
     let what = format!("{type_} of the {kind} {name} is {status} with {words:?}");
     let ((), took) = wait::timed(&what, TIMEOUT, async || {
         let object = resources(world, namespace, kind).get(name).await?;
         let conditions = &object.data["status"]["conditions"];
         let found = conditions.as_array().into_iter().flatten().any(|it| {
-            (it["type"] == type_ && it["status"] == status)
+            (it["type"] == type_.as_str() && it["status"] == status)
                 && it["observedGeneration"].as_i64() == object.metadata.generation
                 && it["message"].as_str().is_some_and(|message| message.contains(words))
         });

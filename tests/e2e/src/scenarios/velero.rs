@@ -2,7 +2,7 @@
 //! claims stay in place of restored snapshots.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::READY;
+use api::health::Kind;
 use k8s_openapi::api::apps::v1::StatefulSet;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{ConfigMap, Pod, Secret, Service, ServiceAccount};
@@ -47,7 +47,7 @@ pub(crate) async fn restored(world: &E2eWorld) -> Result<()> {
     }
 
     let remedy = format!("kubectl delete lease {} -n {}", cluster.name, cluster.namespace);
-    expect_condition(world, &cluster, READY, "False", &remedy).await?;
+    expect_condition(world, &cluster, Kind::Ready, "False", &remedy).await?;
     world.api::<Lease>(&cluster.namespace).delete(&cluster.name, &DeleteParams::default()).await?;
     cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     ensure!(sql(world, &cluster, "TABLE saved").await?.trim() == "42", "the row is lost");

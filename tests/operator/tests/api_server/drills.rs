@@ -4,7 +4,7 @@
 //! Fails if the operator lacks the right to create or delete the drill's PostgresCluster, or if it has the
 //! right to delete a user's PostgresCluster.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::{PostgresCluster, RestoreDrillStatus};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -68,7 +68,7 @@ async fn a_drill_begins_ends_and_leaves_nothing() {
     assert!(step(&world).await.running.is_some(), "it goes on");
     assert_eq!(temporary(&world).await.unwrap().uid(), made.uid());
 
-    let ready = json!({"type": types::READY, "status": "True", "reason": reasons::WRITABLE, "message": "",
+    let ready = json!({"type": Kind::Ready.as_str(), "status": "True", "reason": Reason::Writable, "message": "",
         "lastTransitionTime": "2026-12-24T00:00:00Z"});
     let status =
         json!({"conditions": [ready], "restored": {"lsn": "0/5", "lastCommit": "2026-12-24T01:00:00Z"}});

@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use api::{
     LastDrill, Obstacle, PostgresCluster, RestoreDrillStatus, RunningDrill,
-    conditions::{reasons, types},
     cron::Cron,
+    health::{Kind, Reason},
     names,
 };
 use jiff::Timestamp;
@@ -100,10 +100,10 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
         return DrillState::blocked("the temporary cluster was deleted during the drill".to_owned());
     }
     let status = temporary.status.clone().unwrap_or_default();
-    if let Some(refused) = temporary.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
+    if let Some(refused) = temporary.condition(Kind::SpecValid).filter(|it| it.status == "False") {
         return DrillState::Blocked { why: refused.message.clone(), timeout: FAILURE_TIMEOUT };
     }
-    match temporary.condition(types::READY) {
+    match temporary.condition(Kind::Ready) {
         Some(ready) if ready.status == "True" => {
             if let Some(segment) = status.restored.as_ref().and_then(|it| it.missing_segment.as_ref()) {
                 let why = format!(
@@ -118,7 +118,7 @@ pub(super) fn state_of(temporary: &PostgresCluster, pod: Option<&Pod>) -> DrillS
             let restored_until = status.restored.and_then(|restored| restored.last_commit);
             return DrillState::Passed { restored_until };
         }
-        Some(ready) if ready.status == "False" && ready.reason == reasons::CANNOT_INITIALISE => {
+        Some(ready) if ready.status == "False" && ready.reason == Reason::CannotInitialise => {
             return DrillState::Blocked { why: ready.message.clone(), timeout: FAILURE_TIMEOUT };
         }
         _ => {}
@@ -251,7 +251,7 @@ mod tests {
         assert_eq!(next(&unwanted, false, at("27T04:05")), DrillStep::Forget);
     }
 
-    fn temporary(status: &str, reason: &str) -> PostgresCluster {
+    fn temporary(status: &str, reason: Reason) -> PostgresCluster {
         let mut temporary = cluster(&Value::Null);
         temporary.status = serde_json::from_value(json!({
             "conditions": [{"type": "Ready", "status": status, "reason": reason, "message": "no bucket",
@@ -269,15 +269,15 @@ mod tests {
     #[test]
     fn the_drill_state_follows_the_temporary_cluster() {
         let until = "2026-12-27T03:59:00Z".parse().ok().map(Time);
-        let ready = temporary("True", "Writable");
+        let ready = temporary("True", Reason::Writable);
         assert_eq!(state_of(&ready, None), DrillState::Passed { restored_until: until });
-        let fails = temporary("False", reasons::CANNOT_INITIALISE);
+        let fails = temporary("False", Reason::CannotInitialise);
         let running = pod(&json!({"phase": "Running"}));
         assert_eq!(
             state_of(&fails, Some(&running)),
             DrillState::Blocked { why: "no bucket".to_owned(), timeout: FAILURE_TIMEOUT }
         );
-        let works = temporary("False", reasons::INITIALISING);
+        let works = temporary("False", Reason::Initialising);
         assert_eq!(state_of(&works, Some(&running)), DrillState::Running);
         let waits = pod(&json!({"phase": "Pending", "conditions": [
             {"type": "PodScheduled", "status": "False", "message": "0/3 nodes are available"},
@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn a_restore_that_ends_at_a_missing_segment_does_not_pass() {
-        let mut cluster = temporary("True", "Ready");
+        let mut cluster = temporary("True", Reason::Writable);
         let restored = serde_json::from_value(json!({"lsn": "0/1", "missingSegment": "000A"})).unwrap();
         cluster.status.as_mut().unwrap().restored = Some(restored);
         assert!(matches!(state_of(&cluster, None), DrillState::Blocked { why, .. } if why.contains("000A")));
@@ -298,7 +298,7 @@ mod tests {
 
     #[test]
     fn a_restore_with_changed_collations_does_not_pass() {
-        let mut cluster = temporary("True", "Ready");
+        let mut cluster = temporary("True", Reason::Writable);
         let restored = serde_json::from_value(json!({"lsn": "0/1", "collationChange": "names"})).unwrap();
         cluster.status.as_mut().unwrap().restored = Some(restored);
         assert!(matches!(state_of(&cluster, None), DrillState::Blocked { why, .. } if why.contains("names")));
@@ -338,7 +338,7 @@ mod tests {
                 "name": names::CONTAINER, "restartCount": restarts,
                 "lastState": {"terminated": {"reason": "OOMKilled", "exitCode": 137}},
             }]}));
-            state_of(&temporary("False", reasons::INITIALISING), Some(&killed))
+            state_of(&temporary("False", Reason::Initialising), Some(&killed))
         };
         assert_eq!(state(2), DrillState::Running);
         assert!(matches!(state(3), DrillState::Blocked { why, .. } if why.contains("OOMKilled")));

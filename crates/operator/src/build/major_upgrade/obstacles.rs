@@ -2,7 +2,7 @@
 
 use api::{
     ImagePullPolicy,
-    conditions::types,
+    health::Kind,
     major_upgrade::{MajorUpgrade, ObstacleCode as Code, UpgradeObstacle},
     names::{self, labels},
 };
@@ -112,7 +112,7 @@ fn of_container(cluster: &ValidatedCluster) -> Vec<UpgradeObstacle> {
 }
 
 fn of_backup(observed: &ObservedCluster) -> Option<UpgradeObstacle> {
-    let (problem, remedy) = match observed.cluster.condition(types::BACKUP_HEALTHY) {
+    let (problem, remedy) = match observed.cluster.condition(Kind::BackupHealthy) {
         Some(healthy) if healthy.status == "True" => return None,
         Some(_) => ("the condition BackupHealthy is not True", "see its message"),
         None => ("the cluster makes no backups", "write spec.backup"),

@@ -9,7 +9,7 @@
 
 use std::time::Duration;
 
-use api::{conditions::types, names};
+use api::{health::Kind, names};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 
 use crate::dereference::{
@@ -91,7 +91,7 @@ pub fn recover_memory(
 ) -> Option<TemplateMemory> {
     let ObservedCluster { cluster, objects, facts, .. } = observed;
     let halt = cluster
-        .condition(types::ROLL_OUT_HALTED)
+        .condition(Kind::RollOutHalted)
         .filter(|it| it.status == "True" && objects.templates.is_none())?;
     let mut good = objects.stateful_set_of(&pool.id)?.spec.template.clone();
     let hash = template_hash(wanted.metadata.as_ref())?;

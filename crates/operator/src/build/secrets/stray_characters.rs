@@ -2,10 +2,9 @@
 //!
 //! They are reported and not corrected, because applications that read the Secret may log in with them already.
 
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason, WantedCondition};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 use postgres::catalog::scram::{Verifier, is_changed_by_normalization};
 
 /// The condition `PasswordSuspicious`, if one of these keys of Secrets has such a password.
@@ -13,14 +12,14 @@ pub fn condition<'a>(places: impl IntoIterator<Item = (&'a Secret, &'a str)>) ->
     let describe = |(secret, key): (&Secret, &str)| {
         let password = &secret.data.as_ref()?.get(key)?.0;
         let (reason, fault) = if str::from_utf8(password).is_ok_and(|it| is_hash(it.trim())) {
-            (reasons::LOOKS_LIKE_HASH, HASH_FAULT)
+            (Reason::LooksLikeHash, HASH_FAULT)
         } else {
-            (reasons::STRAY_CHARACTERS, find_stray_character(password)?)
+            (Reason::StrayCharacters, find_stray_character(password)?)
         };
         Some((reason, format!("the key {key} of the Secret {} {fault}", secret.name_any())))
     };
     let (all_reasons, faults): (Vec<_>, Vec<_>) = places.into_iter().filter_map(describe).unzip();
-    Some(WantedCondition::new(types::PASSWORD_SUSPICIOUS, true, *all_reasons.first()?, faults.join("; ")))
+    Some(WantedCondition::new(Kind::PasswordSuspicious, true, *all_reasons.first()?, faults.join("; ")))
 }
 
 const HASH_FAULT: &str = "is a hash, whose text counts as the password, so the password that it was made from does \

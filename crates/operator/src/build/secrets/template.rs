@@ -5,11 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use api::conditions::{reasons, types};
 use api::databases::SecretTemplate;
+use api::health::{Kind, Reason, WantedCondition};
 use k8s_openapi::api::core::v1::Secret;
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use super::{VERIFIER, bytes, hosts, is_generated_key, is_optional_key, percent_encode, text};
 
@@ -109,7 +108,7 @@ pub fn condition(field: &str, secret: &Secret, template: &SecretTemplate) -> Opt
         (Some(_), false) => "has its generated value",
     };
     let message = format!("{field}.keys: {key} {fate}, because {why}");
-    Some(WantedCondition::new(types::SECRET_KEYS_MISSING, true, reasons::REFUSED, message))
+    Some(WantedCondition::new(Kind::SecretKeysMissing, true, Reason::Refused, message))
 }
 
 fn expand_all<'a>(

@@ -1,7 +1,6 @@
 //! Reports a lost key of the backups in the condition `BackupHealthy`.
 
-use api::conditions::{reasons, types};
-use kubernetes::conditions::WantedCondition;
+use api::health::{Kind, Reason, WantedCondition};
 
 use crate::status::inputs::StatusInputs;
 
@@ -19,6 +18,6 @@ pub(in crate::status) fn amend(inputs: &StatusInputs<'_>, conditions: &mut Vec<W
          docs/backup.md#a-lost-key; to begin anew, give each repository another prefix and create the Secret \
          with a new passphrase, which gives up all existing backups"
     );
-    conditions.retain(|condition| condition.type_ != types::BACKUP_HEALTHY);
-    conditions.push(WantedCondition::new(types::BACKUP_HEALTHY, false, reasons::BACKUP_KEY_LOST, message));
+    conditions.retain(|condition| condition.type_ != Kind::BackupHealthy);
+    conditions.push(WantedCondition::new(Kind::BackupHealthy, false, Reason::BackupKeyLost, message));
 }

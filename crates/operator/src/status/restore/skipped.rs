@@ -2,10 +2,9 @@
 
 use api::{
     Restore,
-    conditions::{reasons, types},
+    health::{Kind, Reason, WantedCondition},
 };
 use kube::ResourceExt as _;
-use kubernetes::conditions::WantedCondition;
 
 use crate::dereference::{ObservedCluster, volume_note::DataOrigin};
 
@@ -21,26 +20,26 @@ enum Provenance {
 
 /// This condition exists only if the spec asks for a restore that this PostgresCluster has not carried out.
 pub(in crate::status) fn restore_skipped(observed: &ObservedCluster) -> Option<WantedCondition> {
-    let type_ = types::RESTORE_SKIPPED;
+    let type_ = Kind::RestoreSkipped;
     Some(match provenance(observed)? {
         Provenance::SomethingElse => {
-            WantedCondition::new(type_, true, reasons::RESTORE_SKIPPED, skipped_message(observed))
+            WantedCondition::new(type_, true, Reason::RestoreSkipped, skipped_message(observed))
         }
         Provenance::ChangedLater => WantedCondition::new(
             type_,
             true,
-            reasons::CHANGED_LATER,
+            Reason::ChangedLater,
             "spec.bootstrap.restore was added or changed, and that reached the members when the cluster already had data, which stays as it is; it applies when the cluster is next created without volumes; to replace the data now, follow docs/go-back-in-time.md",
         ),
         Provenance::ThisRestore => WantedCondition::new(
             type_,
             false,
-            reasons::RESTORED_BEFORE,
+            Reason::RestoredBefore,
             "the cluster goes on with the volumes that this restore made earlier, and with all writes since",
         ),
         Provenance::Unknown => WantedCondition::unknown(
             type_,
-            reasons::ORIGIN_UNKNOWN,
+            Reason::OriginUnknown,
             "the cluster goes on with the data of an earlier cluster of this name, and has restored nothing now; whether spec.bootstrap.restore made that data is not recorded; to restore anew, see docs/go-back-in-time.md",
         ),
     })
@@ -48,9 +47,8 @@ pub(in crate::status) fn restore_skipped(observed: &ObservedCluster) -> Option<W
 
 /// The condition `Ready` of a cluster that accepts writes, if its data is not what the spec asks for.
 pub(in crate::status) fn not_ready(observed: &ObservedCluster) -> Option<WantedCondition> {
-    (provenance(observed)? == Provenance::SomethingElse).then(|| {
-        WantedCondition::new(types::READY, false, reasons::RESTORE_SKIPPED, skipped_message(observed))
-    })
+    (provenance(observed)? == Provenance::SomethingElse)
+        .then(|| WantedCondition::new(Kind::Ready, false, Reason::RestoreSkipped, skipped_message(observed)))
 }
 
 fn skipped_message(observed: &ObservedCluster) -> String {
@@ -78,7 +76,7 @@ fn provenance(observed: &ObservedCluster) -> Option<Provenance> {
 fn was_created_for_restore(observed: &ObservedCluster) -> bool {
     let earlier = observed.cluster.status.as_ref().map_or_default(|status| &status.conditions[..]);
     let was_skipped =
-        earlier.iter().any(|it| it.type_ == types::RESTORE_SKIPPED && it.reason == reasons::RESTORE_SKIPPED);
+        earlier.iter().any(|it| it.type_ == Kind::RestoreSkipped && it.reason == Reason::RestoreSkipped);
     let is_edited = observed.cluster.metadata.generation > Some(1) && !earlier.is_empty();
     observed.has_adopted_data() && (was_skipped || !is_edited)
 }

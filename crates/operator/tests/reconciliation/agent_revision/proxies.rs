@@ -1,6 +1,6 @@
 //! Tests the condition `ProxyOutdated`, and that an old side-car postpones the members' new agent.
 
-use api::conditions::types;
+use api::health::Kind;
 use k8s_openapi::api::core::v1::Pod;
 use operator::dereference::{objects::ObservedObjects, proxy::ObservedProxy};
 use serde_json::{Value, json};
@@ -22,7 +22,7 @@ fn old_proxies_are_reported_and_an_old_sidecar_keeps_the_agent() {
         cluster.status = Some(parse(json!({"proxies": report})));
         let proxy = ObservedProxy { pods: vec![Pod::default()], ..ObservedProxy::default() };
         let (valid, status) = reconcile(&cluster, &ObservedObjects { proxy: Some(proxy), ..running(5) });
-        let said = describe(&status, types::PROXY_OUTDATED);
+        let said = describe(&status, Kind::ProxyOutdated);
         assert!(said.starts_with(start) && said.contains(words), "{report}: {said}");
         assert_eq!(valid.choices.agent_image == OLD_IMAGE, words == "shop-1");
     }

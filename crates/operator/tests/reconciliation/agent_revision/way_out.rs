@@ -2,7 +2,7 @@
 
 use api::{
     AgentRevision, PostgresCluster, PostgresClusterStatus,
-    conditions::types,
+    health::Kind,
     names::{NEW_IMAGE_VARIABLE, labels::AGENT_REVISION},
 };
 use http::Method;
@@ -42,7 +42,7 @@ fn judge(cluster: &PostgresCluster, objects: &ObservedObjects) -> (Option<bool>,
 fn stop(mut cluster: PostgresCluster, objects: &ObservedObjects) -> (Option<bool>, String) {
     cluster.spec.instances = 0;
     let (stops, status) = judge(&cluster, objects);
-    (stops, describe(&status, types::AGENT_OUTDATED))
+    (stops, describe(&status, Kind::AgentOutdated))
 }
 
 #[track_caller]
@@ -88,11 +88,11 @@ fn the_stop_waits_while_the_spec_has_another_image_or_a_change_that_was_rolled_b
     for spec in [OTHER_IMAGE, MORE_CPU] {
         let objects = rolled_back(&with_old_agent(spec));
         assert_eq!(stop(with_spec(spec), &objects).0, Some(false));
-        assert!(describe(&judge(&with_spec(spec), &objects).1, types::ROLL_OUT_HALTED).contains("it fails"));
+        assert!(describe(&judge(&with_spec(spec), &objects).1, Kind::RollOutHalted).contains("it fails"));
         assert_eq!(stop(with_spec(""), &objects).0, Some(true), "the change is undone");
     }
     let objects = rolled_back(&with_old_agent(MORE_CPU));
-    assert_stop_waits(with_spec(MORE_CPU), &objects, types::ROLL_OUT_HALTED);
+    assert_stop_waits(with_spec(MORE_CPU), &objects, Kind::RollOutHalted.as_str());
     assert_eq!(stop(restarted(MORE_CPU), &objects).0, Some(true), "the user wants to try it again");
 }
 

@@ -1,6 +1,6 @@
 //! Tests `storage.autoGrow`.
 
-use api::conditions::types::STORAGE_LOW;
+use api::health::Kind;
 use kube::ResourceExt as _;
 use serde_json::json;
 
@@ -52,11 +52,11 @@ impl Model {
 #[test]
 fn a_report_raises_the_size_once_and_up_to_the_limit() {
     let mut model = growing_to("30Gi");
-    model.assert_condition(STORAGE_LOW, "False", "EnoughSpace");
+    model.assert_condition(Kind::StorageLow.as_str(), "False", "EnoughSpace");
     let all = |size| ["pg--rep-0", "pg--spare-0", "pg-0", "pg-1", "pg-2"].map(|pod| format!("{pod} {size}"));
     assert_eq!(model.outgrow("pg-1", 10), all("15Gi"));
     assert_eq!(model.outgrow("pg-1", 10), [""; 0]);
-    model.assert_condition(STORAGE_LOW, "False", "is being expanded to 15Gi");
+    model.assert_condition(Kind::StorageLow.as_str(), "False", "is being expanded to 15Gi");
     assert_eq!(model.told_sizes(), [15, 10]);
     model.expand_volumes();
     assert_eq!(model.told_sizes(), [15, 15]);
@@ -65,7 +65,7 @@ fn a_report_raises_the_size_once_and_up_to_the_limit() {
         model.expand_volumes();
     }
     assert_eq!(model.outgrow("pg-0", 30), [""; 0]);
-    model.assert_condition(STORAGE_LOW, "True", "raise spec.storage.autoGrow.limit");
+    model.assert_condition(Kind::StorageLow.as_str(), "True", "raise spec.storage.autoGrow.limit");
     assert!(model.deleted.is_empty());
 }
 
@@ -104,22 +104,26 @@ fn a_claim_that_does_not_grow_is_reported() {
     let mut model = growing_to("30Gi");
     model.edit(&json!({"paused": true}));
     model.outgrow("pg-0", 10);
-    model.assert_condition(STORAGE_LOW, "True", "spec.paused is set");
+    model.assert_condition(Kind::StorageLow.as_str(), "True", "spec.paused is set");
     model.edit(&json!({"paused": false}));
     model.outgrow("pg-0", 10);
-    model.assert_condition(STORAGE_LOW, "False", "Expanding");
+    model.assert_condition(Kind::StorageLow.as_str(), "False", "Expanding");
     for claim in &mut model.objects.claims {
         claim.metadata.managed_fields = parse(json!([{"time": LONG_AGO}]));
     }
     model.outgrow("pg-0", 10);
-    model.assert_condition(STORAGE_LOW, "True", "does not grow to 15Gi: the storage driver has not done it");
+    model.assert_condition(
+        Kind::StorageLow.as_str(),
+        "True",
+        "does not grow to 15Gi: the storage driver has not done it",
+    );
 }
 
 #[test]
 fn without_the_field_a_report_changes_nothing() {
     let mut model = Model::with_pools(&json!([]));
     assert_eq!(model.outgrow("pg-0", 10), [""; 0]);
-    assert!(model.status().conditions.iter().all(|it| it.type_ != STORAGE_LOW));
+    assert!(model.status().conditions.iter().all(|it| it.type_ != Kind::StorageLow));
 }
 
 #[test]
@@ -131,5 +135,5 @@ fn a_full_file_system_that_has_not_followed_its_volume_is_reported() {
         claim.metadata.managed_fields = parse(json!([{"time": LONG_AGO}]));
     }
     assert_eq!(model.outgrow("pg-0", 9), [""; 0]);
-    model.assert_condition(STORAGE_LOW, "True", "volume of 9Gi, which does not grow to 15Gi");
+    model.assert_condition(Kind::StorageLow.as_str(), "True", "volume of 9Gi, which does not grow to 15Gi");
 }

@@ -1,7 +1,7 @@
 //! Decides from a PostgresCluster alone whether it may be restored in place.
 
 use anyhow::{Result, bail, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::{DeletionPolicy, PostgresCluster};
 use kube::ResourceExt as _;
 
@@ -37,7 +37,7 @@ pub(super) fn ensure_replaceable(cluster: &PostgresCluster) -> Result<()> {
         upgrade::pending_target(cluster).is_none(),
         "a major upgrade of {name} is pending; finish it, or run `kubectl matriarch upgrade --cancel`"
     );
-    for (type_, status) in [(types::SPEC_VALID, "False"), (types::ROLL_OUT_HALTED, "True")] {
+    for (type_, status) in [(Kind::SpecValid, "False"), (Kind::RollOutHalted, "True")] {
         if let Some(condition) = cluster.condition(type_).filter(|it| it.status == status) {
             bail!(
                 "a new cluster with the spec of {name} might not start, so correct that first: {}",

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context as _, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::{self, labels};
 use api::{PostgresCluster, Size};
 use k8s_openapi::api::apps::v1::StatefulSet;
@@ -83,7 +83,7 @@ impl Original {
             version: pinned.context("the status names no version")?.version,
             image: image.context("the StatefulSet names no image")?,
             volume_size: sizes.fold(cluster.spec.storage.size, Ord::max),
-            has_network_superuser: members::has_status(cluster, types::SUPERUSER_OVER_NETWORK, "True"),
+            has_network_superuser: members::has_status(cluster, Kind::SuperuserOverNetwork, "True"),
             claims: claims.iter().filter_map(|claim| Some((claim.name_any(), claim.uid()?))).collect(),
             lease_uid: lease.and_then(|lease| lease.uid()).unwrap_or_default(),
             epoch: record.map_or(0, |record| record.epoch.0),

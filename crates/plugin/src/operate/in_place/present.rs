@@ -1,7 +1,7 @@
 //! Judges whether the backups can bring back the data that a cluster has now, and for how long that is known.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::{BackupStatus, PostgresCluster, RepositoryStatus, Restore};
 use jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
@@ -28,7 +28,7 @@ pub(super) fn ensure_savable(cluster: &PostgresCluster) -> Result<()> {
     let name = cluster.name_any();
     ensure_running(cluster)?;
     if !members::accepts_writes(cluster) {
-        let why = cluster.condition(types::READY).map_or("it has no status", |it| &it.message);
+        let why = cluster.condition(Kind::Ready).map_or("it has no status", |it| &it.message);
         bail!(
             "{name} accepts no writes ({why}), so it cannot archive its present data; repair it, {OR_GIVE_UP}"
         );

@@ -1,7 +1,7 @@
 //! Creates the deleted cluster again on its own volumes, when it has become unsafe to delete those.
 
 use anyhow::Result;
-use api::conditions::types;
+use api::health::Kind;
 use api::names::labels;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
@@ -23,7 +23,7 @@ pub(super) async fn advance(journal: &mut Journal, why: &str) -> Result<Progress
         let is_back = members::accepts_writes(&cluster)
             || (journal.state.allows_data_loss && members::is_observed(&cluster));
         if !is_back {
-            return Ok(Progress::of_condition(&cluster, types::READY));
+            return Ok(Progress::of_condition(&cluster, Kind::Ready));
         }
         give_spec_back(journal).await?;
     }

@@ -3,7 +3,7 @@
 //! That cluster has the name of a drill's, because a cloud identity that may read the backups trusts that name.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::{self, labels};
 use api::{PostgresCluster, RestoreEnd, trial_restore};
 use jiff::Timestamp;
@@ -56,18 +56,18 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
             bail!("the rehearsal has failed: {why}; if the cause is a changed collation, {OR_KEEP_INDEXES}")
         }
         Progress::Done(_) | Progress::Doubtful(_) => {
-            let restored = temporary.condition(types::RESTORED).context("the rehearsal has no result")?;
+            let restored = temporary.condition(Kind::Restored).context("the rehearsal has no result")?;
             // The operator gives this reason only if it has no other doubt, but also at the end of the archive.
             let end = temporary.status.as_ref().and_then(|it| it.restored.as_ref()?.end);
             let only_collations_differ =
-                restored.reason == reasons::COLLATIONS_DIFFER && matches!(end, Some(RestoreEnd::Target));
+                restored.reason == Reason::CollationsDiffer && matches!(end, Some(RestoreEnd::Target));
             ensure!(
                 keeps_indexes || !only_collations_differ,
                 "the rehearsal has left a changed collation: {}; to go on, {OR_KEEP_INDEXES}",
                 restored.message
             );
             ensure!(
-                restored.reason == reasons::TARGET_REACHED || only_collations_differ,
+                restored.reason == Reason::TargetReached || only_collations_differ,
                 "the rehearsal has not proved the target: {}",
                 restored.message
             );

@@ -2,7 +2,7 @@
 
 use anyhow::{Context as _, Result, bail, ensure};
 use api::PostgresCluster;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::names::labels;
 use kube::ResourceExt as _;
 use kube::api::PostParams;
@@ -69,7 +69,7 @@ pub(super) async fn follow(journal: &mut Journal) -> Result<Progress> {
     };
     let is_restored = cluster.status.as_ref().is_some_and(|it| it.restored.is_some());
     let is_overtaken =
-        cluster.condition(types::RESTORE_SKIPPED).is_some_and(|it| it.reason == reasons::CHANGED_LATER);
+        cluster.condition(Kind::RestoreSkipped).is_some_and(|it| it.reason == Reason::ChangedLater);
     if is_overtaken || (is_restored && journal.state.is_target_changed) {
         // The next command then differs from this restore, so it finishes it and begins its own.
         journal.state.request = Request::default();
@@ -118,7 +118,7 @@ pub(super) async fn tidy(journal: &mut Journal) -> Result<Progress> {
     };
     let mut reports = cluster.status.iter().flat_map(|it| &it.backup).flat_map(|it| &it.repositories);
     if !reports.any(|it| it.restorable_from.is_some()) {
-        return Ok(Progress::of_condition(&cluster, types::BACKUP_HEALTHY));
+        return Ok(Progress::of_condition(&cluster, Kind::BackupHealthy));
     }
     let clusters = journal.place.untyped_api();
     let mut object = Right("get postgresclusters").call(clusters.get(&name)).await?;
@@ -141,7 +141,7 @@ pub(super) async fn tidy(journal: &mut Journal) -> Result<Progress> {
         return Ok(Progress::Step(format!("giving {name} its former spec")));
     }
     let restored =
-        cluster.condition(types::RESTORED).context("the cluster does not say what it has restored")?;
+        cluster.condition(Kind::Restored).context("the cluster does not say what it has restored")?;
     journal.delete().await?;
     let text = format!(
         "{name} is restored: {}. {AFTERWARDS}. The former backups stay in their directory, where nothing \

@@ -1,7 +1,7 @@
 //! Stops the cluster, and either finds its present data safe in a repository or starts it again.
 
 use anyhow::{Result, bail, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::labels::{CHECK_PODS, INSTANCES_BEFORE_STOP};
 use api::{Phase, PostgresCluster};
 use kube::ResourceExt as _;
@@ -93,7 +93,7 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
     if !is_stopped || !remaining.is_empty() {
         // A primary may archive for its whole grace period, so that time must not count as a stall.
         return Ok(
-            match (Progress::of_condition(cluster, types::PROGRESSING), pods::describe_grace(&remaining)) {
+            match (Progress::of_condition(cluster, Kind::Progressing), pods::describe_grace(&remaining)) {
                 (Progress::Running(state), Some(grace)) => Progress::Running(format!("{state}; {grace}")),
                 (progress, _) => progress,
             },

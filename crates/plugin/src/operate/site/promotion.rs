@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use api::PostgresCluster;
-use api::conditions::types;
+use api::health::Kind;
 use api::requests::{Request as _, RequestState};
 use api::site::{PromotionStep, SitePromote, SiteRole, SiteStatus, describe_time};
 use kube::ResourceExt as _;
@@ -95,7 +95,7 @@ fn print_stakes(site: &SiteStatus, request: &SitePromote) {
 
 /// Warns of what makes this promotion differ from one with the manifest's spec.
 fn print_limits(cluster: &PostgresCluster) {
-    if let Some(refusal) = cluster.condition(types::SPEC_VALID).filter(|it| it.status == "False") {
+    if let Some(refusal) = cluster.condition(Kind::SpecValid).filter(|it| it.status == "False") {
         terminal::warn(&format!("the site keeps its last accepted settings, because: {}", refusal.message));
     }
 }

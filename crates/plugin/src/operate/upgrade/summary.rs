@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use api::PostgresCluster;
-use api::conditions::types;
+use api::health::Kind;
 use api::major_upgrade::{UpgradeStatus, UpgradeStep};
 use kube::ResourceExt as _;
 
@@ -65,7 +65,7 @@ fn warn_of_short_hold(cluster: &PostgresCluster) -> Option<String> {
 
 fn after_upgrade(cluster: &PostgresCluster, upgrade: &UpgradeStatus) -> Vec<String> {
     let pause = upgrade.pause_ms.map(|it| format!("writes paused for {}", seconds(it)));
-    let backup = cluster.condition(types::BACKUP_HEALTHY).filter(|it| it.status != "True");
+    let backup = cluster.condition(Kind::BackupHealthy).filter(|it| it.status != "True");
     pause
         .into_iter()
         .chain(upgrade.indexes_to_rebuild.iter().map(|it| format!("rebuild at once: {it}")))

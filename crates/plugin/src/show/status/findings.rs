@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use api::PostgresCluster;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Level};
 use api::major_upgrade::UpgradeStep;
 use api::requests::RequestState;
 use k8s_openapi::api::core::v1::Pod;
@@ -15,39 +15,6 @@ use serde_json::Value;
 use super::Member;
 use crate::agent::Agents;
 use crate::members;
-
-/// These conditions are good when they are True. All others are good when they are False.
-const GOOD_WHEN_TRUE: [&str; 11] = [
-    types::READY,
-    types::QUORUM_AVAILABLE,
-    types::SURVIVES_ZONE_LOSS,
-    types::LOGICAL_SLOTS_PROTECTED,
-    types::STANDBY_SITE_CURRENT,
-    types::SPEC_VALID,
-    types::BACKUP_HEALTHY,
-    types::RESTORED,
-    types::RESTORE_DRILL_PASSED,
-    types::PROXY_READY,
-    types::CERTIFICATES_VALID,
-];
-const HARMLESS_TYPES: [&str; 8] = [
-    types::SURVIVES_ZONE_LOSS,
-    types::NODE_SHARED,
-    types::PROGRESSING,
-    types::UPDATE_WAITING,
-    types::IMAGE_OUTDATED,
-    types::AGENT_OUTDATED,
-    types::PENDING_RESTART,
-    types::SUPERUSER_OVER_NETWORK,
-];
-const HARMLESS_REASONS: [&str; 6] = [
-    reasons::FIRST_BACKUP,
-    reasons::NO_RESTORE_DRILL,
-    reasons::CHANGED_LATER,
-    reasons::ORIGIN_UNKNOWN,
-    reasons::REVISION_UNKNOWN,
-    reasons::VERSION_TOO_OLD,
-];
 
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -85,13 +52,13 @@ pub(super) fn find(
     }
     if let Some(upgrade) = cluster.status.as_ref().and_then(|it| it.upgrade.as_ref())
         && upgrade.step != UpgradeStep::Done
-        && !members::has_status(cluster, types::UPGRADE_BLOCKED, "True")
+        && !members::has_status(cluster, Kind::UpgradeBlocked, "True")
     {
         add(&format!("Upgrade to {}", upgrade.to), format!("{:?}: {}", upgrade.step, upgrade.message), false);
     }
     // Such a spec is accepted only with a key that an earlier release has generated, and the message says how to save it.
     if cluster.spec.backup.as_ref().is_some_and(|backup| backup.store_without_key().is_some())
-        && let Some(accepted) = cluster.condition(types::SPEC_VALID).filter(|it| it.status == "True")
+        && let Some(accepted) = cluster.condition(Kind::SpecValid).filter(|it| it.status == "True")
     {
         add("Backup key", accepted.message.clone(), false);
     }
@@ -105,14 +72,14 @@ pub(super) fn find(
         );
     }
     // The conditions stay as they were while the operator is down.
-    if !members::has_status(cluster, types::DEGRADED, "True")
-        && !members::has_status(cluster, types::READY, "False")
+    if !members::has_status(cluster, Kind::Degraded, "True")
+        && !members::has_status(cluster, Kind::Ready, "False")
     {
         for member in shown.iter().filter(|member| member.ready == Some(false)) {
             add(&member.name, format!("{}, which the operator has not reported yet", member.state), true);
         }
     }
-    if !members::has_status(cluster, types::VOLUME_FAULTY, "True") {
+    if !members::has_status(cluster, Kind::VolumeFaulty, "True") {
         for (name, why) in shown.iter().filter_map(|it| Some((&it.name, agents.volume_problem(&it.name)?))) {
             add(name, why.to_owned(), true);
         }
@@ -149,21 +116,18 @@ fn of_conditions(cluster: &PostgresCluster) -> Vec<Finding> {
         return conditions.filter_map(of_condition).collect();
     };
     // The obstacles have a list of their own, and `Degraded` only repeats the members' problems from `Ready`.
-    let found = conditions.filter(|it| it.type_ != types::DEGRADED).filter_map(of_condition);
+    let found = conditions.filter(|it| it.type_ != Kind::Degraded).filter_map(of_condition);
     found.map(|it| Finding { message: it.message.replace(&obstacles, "see its obstacles"), ..it }).collect()
 }
 
 fn of_condition(condition: &Condition) -> Option<Finding> {
-    let type_ = condition.type_.as_str();
     // These two repeat another condition.
-    if [types::RECONCILING, types::STALLED].contains(&type_) {
+    if condition.type_ == Kind::Reconciling || condition.type_ == Kind::Stalled {
         return None;
     }
-    let good = if GOOD_WHEN_TRUE.contains(&type_) { "True" } else { "False" };
-    (condition.status != good).then(|| Finding {
-        subject: format!("{type_}={}", condition.status),
+    Level::of(condition).map(|level| Finding {
+        subject: format!("{}={}", condition.type_, condition.status),
         message: condition.message.clone(),
-        needs_attention: !HARMLESS_TYPES.contains(&type_)
-            && !HARMLESS_REASONS.contains(&condition.reason.as_str()),
+        needs_attention: level == Level::Attention,
     })
 }

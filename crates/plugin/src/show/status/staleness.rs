@@ -2,7 +2,7 @@
 //! operator is away.
 
 use api::PostgresCluster;
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 
 use super::Member;
 use crate::members;
@@ -14,10 +14,10 @@ pub(super) fn find_contradiction(
     shown: &[Member],
     evidence: Evidence<'_>,
 ) -> Option<String> {
-    let (status, ready) = (cluster.status.as_ref()?, cluster.condition(types::READY)?);
+    let (status, ready) = (cluster.status.as_ref()?, cluster.condition(Kind::Ready)?);
     let serving = evidence.serving_member();
     if ready.status != "True" {
-        let serving = serving.filter(|_| ready.reason == reasons::NO_MASTER)?;
+        let serving = serving.filter(|_| ready.reason == Reason::NoMaster)?;
         return Some(format!("it says that nobody leads, but {serving} does"));
     }
     if let Some(named) = &status.master {

@@ -5,7 +5,7 @@
 use std::cell::{Cell, OnceCell};
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::{PostgresRole, names};
 use k8s_openapi::api::core::v1::Secret;
 use kube::api::{Patch, PatchParams};
@@ -49,17 +49,18 @@ impl Subscriber {
     /// Whether the status asks the user to drop the slot. Fails for a loss that nothing excuses, and for a
     /// message that does not name the slot.
     pub(crate) fn must_drop_slot(&self, seen: &ClusterSnapshot) -> Result<bool> {
-        let with_reason = |type_: &str, reason: &str| seen.condition(type_).filter(|it| it.reason == reason);
-        let lost = with_reason(types::LOGICAL_SLOTS_PROTECTED, reasons::LOGICAL_SLOT_LOST);
+        let with_reason =
+            |type_: Kind, reason: Reason| seen.condition(type_).filter(|it| it.reason == reason);
+        let lost = with_reason(Kind::LogicalSlotsProtected, Reason::LogicalSlotLost);
         if let Some(lost) = lost {
             ensure!(self.is_loss_excused(), "nothing in this round may lose a slot: {}", lost.message);
         }
-        if let Some(condition) = lost.or(with_reason(types::SPEC_VALID, reasons::SLOTS_REMAIN)) {
+        if let Some(condition) = lost.or(with_reason(Kind::SpecValid, Reason::SlotsRemain)) {
             ensure!(condition.message.contains(FEED), "the slot is not named in: {}", condition.message);
             return Ok(true);
         }
         Ok(self.slot_ends_with_leader.get()
-            && with_reason(types::UPGRADE_BLOCKED, "LogicalReplication").is_some())
+            && with_reason(Kind::UpgradeBlocked, Reason::LogicalReplication).is_some())
     }
 
     fn is_loss_excused(&self) -> bool {
@@ -89,7 +90,7 @@ impl Subscriber {
             // `SlotsRemain` may come a moment after everything else has settled.
             if self.is_subscribed.get() {
                 publisher
-                    .wait_for_condition(world, types::SPEC_VALID, |it| it.reason == reasons::SLOTS_REMAIN)
+                    .wait_for_condition(world, Kind::SpecValid, |it| it.reason == Reason::SlotsRemain)
                     .await?;
             }
             return Ok(());
@@ -146,8 +147,7 @@ fn slot(seen: &ClusterSnapshot) -> Option<&api::LogicalSlotStatus> {
 }
 
 fn lack_of_protection(seen: &ClusterSnapshot) -> Option<String> {
-    let condition = seen.condition(types::LOGICAL_SLOTS_PROTECTED);
-    let is_protected =
-        condition.is_some_and(|it| it.status == "True" || it.reason == reasons::VERSION_TOO_OLD);
+    let condition = seen.condition(Kind::LogicalSlotsProtected);
+    let is_protected = condition.is_some_and(|it| it.status == "True" || it.reason == Reason::VersionTooOld);
     (!is_protected || slot(seen).is_none()).then(|| format!("{:?}, {condition:?}", slot(seen)))
 }

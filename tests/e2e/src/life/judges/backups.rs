@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::{self, paths};
 use api::{PostgresCluster, RepositoryStatus};
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub(super) async fn ensure_archived(
     // The backups come first, since their retention could remove the segment before it is seen.
     wait_for("the backups become healthy", async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();
-        let condition = status.conditions.iter().find(|it| it.type_ == types::BACKUP_HEALTHY);
+        let condition = status.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
         let repositories = status.backup.iter().flat_map(|backup| &backup.repositories);
         let running: Vec<_> = repositories.filter_map(|it| Some((&it.name, it.running.as_ref()?))).collect();
         Ok(if running.is_empty() && condition.is_some_and(|it| it.status == "True") {
@@ -125,7 +125,7 @@ pub(super) async fn ensure_restorable(
     let seen = wait_for(&format!("{name} is restored to {time}"), async || {
         let seen = copy.snapshot(world).await?;
         let Some(lack) = seen.deficiency(1) else { return Ok(Finding::Reached(seen)) };
-        let conditions = [types::SPEC_VALID, types::READY].map(|type_| Some(&seen.condition(type_)?.message));
+        let conditions = [Kind::SpecValid, Kind::Ready].map(|type_| Some(&seen.condition(type_)?.message));
         Ok(Finding::pending(&lack, format!("{lack}; {conditions:?}")))
     })
     .await?;
@@ -135,7 +135,7 @@ pub(super) async fn ensure_restorable(
     ensure!(open.trim().is_empty(), "roles of the original's resources log in to the copy: {open}");
     if !written_repositories(&seen).is_empty() {
         // The first backup waits for its own WAL, so it shows that the copy archives.
-        copy.wait_for_condition(world, types::BACKUP_HEALTHY, |it| it.status == "True").await?;
+        copy.wait_for_condition(world, Kind::BackupHealthy, |it| it.status == "True").await?;
         ensure_segment_arrives(world, &copy, &seen).await?;
     }
     copy.delete_and_wait(world).await

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use anyhow::{Result, ensure};
-use api::conditions::reasons;
+use api::health::Reason;
 use api::names::labels;
 use api::{FailoverCode, PostgresCluster};
 use k8s_openapi::api::core::v1::Pod;
@@ -48,12 +48,12 @@ impl Incidents {
 
     pub(super) fn observe_cluster(&mut self, cluster: &PostgresCluster) {
         let Some(status) = &cluster.status else { return };
-        let has_reason = |reason: &str| status.conditions.iter().any(|it| it.reason == reason);
+        let has_reason = |reason: Reason| status.conditions.iter().any(|it| it.reason == reason);
         // An upgrade changes the image of running pods, and a backup volume restarts for a new certificate.
-        if has_reason(reasons::UPGRADING) {
+        if has_reason(Reason::Upgrading) {
             self.announced.insert(IncidentKind::MemberRestart);
         }
-        if has_reason(reasons::ROTATING) {
+        if has_reason(Reason::Rotating) {
             self.announced.insert(IncidentKind::RepositoryRestart);
         }
         if let Some(change) = &status.last_failover

@@ -1,13 +1,13 @@
 //! Checks that the standby site could take over, and that its members have every row.
 
 use anyhow::Result;
-use api::conditions::types;
+use api::health::Kind;
 
 use super::rows::ensure_members_have_rows;
 use crate::life::Life;
 use crate::snapshot::ClusterSnapshot;
 
-const UNWANTED: [&str; 4] = [types::DEGRADED, types::RECONCILING, types::STALLED, types::SITE_CONFLICT];
+const UNWANTED: [Kind; 4] = [Kind::Degraded, Kind::Reconciling, Kind::Stalled, Kind::SiteConflict];
 
 /// Does nothing without `--sites`.
 pub(super) async fn ensure_follows(life: &Life<'_>) -> Result<()> {
@@ -34,8 +34,8 @@ fn lack(seen: &ClusterSnapshot, is_standby: bool, members: usize) -> Option<Stri
     if seen.status().is_none_or(|status| status.observed_generation != object.metadata.generation) {
         return Some("the operator has not seen the last edit".to_owned());
     }
-    let is_true = |type_: &&str| seen.condition(type_).is_some_and(|it| it.status == "True");
-    let missing = [types::READY, types::STANDBY_SITE_CURRENT].into_iter().find(|it| !is_true(it));
+    let is_true = |type_: &Kind| seen.condition(*type_).is_some_and(|it| it.status == "True");
+    let missing = [Kind::Ready, Kind::StandbySiteCurrent].into_iter().find(|it| !is_true(it));
     if let Some(type_) = missing.or_else(|| UNWANTED.into_iter().find(is_true)) {
         return Some(format!("{type_}: {:?}", seen.condition(type_).map(|it| &it.message)));
     }

@@ -1,7 +1,7 @@
 //! Waits until a cluster is as its manifest says. The status must say so, and PostgreSQL must confirm it.
 
 use anyhow::{Context, Result};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::requests::RequestState;
 use api::{Phase, PoolRole, PostgresCluster, PostgresDatabase, PostgresRole, Size, names};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
@@ -22,17 +22,17 @@ use crate::world::E2eWorld;
 /// The annotations that `status.requests` answers.
 const REQUESTS: [&str; 5] = ["switchover", "reclone", "replace-volumes", "restarted-at", "rotate-ca"];
 /// The status that each of these conditions must have if it exists.
-const CONDITIONS: [(&str, &str); 10] = [
-    (types::SPEC_VALID, "True"),
-    (types::READY, "True"),
-    (types::ROLL_OUT_HALTED, "False"),
-    (types::UPGRADE_BLOCKED, "False"),
-    (types::PROGRESSING, "False"),
-    (types::DEGRADED, "False"),
-    (types::PENDING_RESTART, "False"),
-    (types::PASSWORDS_DIFFER, "False"),
-    (types::CERTIFICATES_VALID, "True"),
-    (types::PROXY_READY, "True"),
+const CONDITIONS: [(Kind, &str); 10] = [
+    (Kind::SpecValid, "True"),
+    (Kind::Ready, "True"),
+    (Kind::RollOutHalted, "False"),
+    (Kind::UpgradeBlocked, "False"),
+    (Kind::Progressing, "False"),
+    (Kind::Degraded, "False"),
+    (Kind::PendingRestart, "False"),
+    (Kind::PasswordsDiffer, "False"),
+    (Kind::CertificatesValid, "True"),
+    (Kind::ProxyReady, "True"),
 ];
 const SERVER_QUERY: &str = "SELECT json_build_object('is_standby', pg_is_in_recovery(), \
     'timeline', (SELECT received_tli FROM pg_stat_wal_receiver WHERE status = 'streaming'), \
@@ -110,10 +110,10 @@ fn lack_in_status(object: &PostgresCluster) -> Option<String> {
     };
     for condition in &status.conditions {
         // Proxies that were removed may drain for five minutes, and need not hold up the next round.
-        let is_exempt = condition.reason == reasons::DRAINING && object.spec.proxy.is_none();
+        let is_exempt = condition.reason == Reason::Draining && object.spec.proxy.is_none();
         let differs =
             CONDITIONS.iter().any(|(type_, wanted)| condition.type_ == *type_ && condition.status != *wanted);
-        if (differs && !is_exempt) || condition.reason == reasons::ROTATING {
+        if (differs && !is_exempt) || condition.reason == Reason::Rotating {
             return Some(format!(
                 "{}={} {}: {}",
                 condition.type_, condition.status, condition.reason, condition.message
@@ -142,7 +142,7 @@ async fn unready_declaration(world: &E2eWorld, cluster: &Cluster) -> Result<Opti
     let databases = databases.into_iter().map(|database| (database.name_any(), database.status));
     Ok(roles.chain(databases).find_map(|(name, status)| {
         let conditions = status.map_or_default(|status| status.conditions);
-        let is_ready = conditions.iter().any(|it| it.type_ == types::READY && it.status == "True");
+        let is_ready = conditions.iter().any(|it| it.type_ == Kind::Ready && it.status == "True");
         (!is_ready).then(|| format!("the role or database {name} is not ready: {conditions:?}"))
     }))
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::RepositoryStatus;
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::{Value, json};
 
 use super::{removal, volumes};
@@ -180,7 +180,7 @@ async fn read_backup_status(life: &Life<'_>) -> Result<api::BackupStatus> {
 async fn wait_until_restored(life: &Life<'_>, directory: &str) -> Result<()> {
     let has_ended = async || {
         let seen = life.cluster().snapshot(life.world).await?;
-        let messages = [types::SPEC_VALID, types::READY].map(|it| Some(&seen.condition(it)?.message));
+        let messages = [Kind::SpecValid, Kind::Ready].map(|it| Some(&seen.condition(it)?.message));
         Ok(seen.status().and_then(|status| status.restored.clone()).ok_or_else(|| format!("{messages:?}")))
     };
     let restored = life.until("the restore ends", has_ended).await?;

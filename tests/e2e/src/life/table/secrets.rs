@@ -1,7 +1,7 @@
 //! Operations that replace the application's password or the certificate authority.
 
 use anyhow::Result;
-use api::conditions::types;
+use api::health::Kind;
 use api::names;
 use api::requests::{Request as _, RotateCa};
 use k8s_openapi::api::core::v1::Secret;
@@ -74,7 +74,7 @@ async fn rotate_authority(life: &Life<'_>) -> Result<Effect> {
         if seen.cluster.as_ref().and_then(RotateCa::of).as_ref() != Some(&request) {
             cluster.patch(life.world, &request.patch()).await?;
         }
-        Ok(Err(seen.condition(types::CERTIFICATES_VALID).map_or_default(|it| it.message.clone())))
+        Ok(Err(seen.condition(Kind::CertificatesValid).map_or_default(|it| it.message.clone())))
     })
     .await?;
     life.reach_milestone();

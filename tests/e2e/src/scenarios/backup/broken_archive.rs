@@ -1,7 +1,7 @@
 //! Restores to a time after the original's archiving has broken.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::{BACKUP_HEALTHY, READY};
+use api::health::Kind;
 use k8s_openapi::api::core::v1::Event;
 use kube::api::ListParams;
 use serde_json::json;
@@ -32,7 +32,7 @@ pub(crate) async fn restore_after_archive_broke(world: &E2eWorld) -> Result<()> 
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
     let target = json!({"target": {"time": leader_time(world, &original).await?}});
     let waiting = begin_restore(world, &original, "waiting", store::s3(), &target).await?;
-    let ready = waiting.wait_for_condition(world, READY, |it| it.reason != "Initialising").await?;
+    let ready = waiting.wait_for_condition(world, Kind::Ready, |it| it.reason != "Initialising").await?;
     ensure!(ready.status == "False" && ready.message.contains("pg has not archived its WAL"), "{ready:?}");
     world.say(&ready.message);
     // A target that is archived does not wait, although the next segment would be awaited.
@@ -41,17 +41,18 @@ pub(crate) async fn restore_after_archive_broke(world: &E2eWorld) -> Result<()> 
     earlier.delete(world).await?;
     original.patch(world, &json!({"spec": {"backup": store::backup()}})).await?;
     expect_rows(world, &waiting, "1,2").await?;
-    expect_condition(world, &waiting, "Restored", "True", "the target was reached").await?;
+    expect_condition(world, &waiting, Kind::Restored, "True", "the target was reached").await?;
     waiting.delete(world).await?;
 
     break_archiving(world, &original).await?;
     sql(world, &original, "INSERT INTO kept VALUES (3)").await?;
     let target = json!({"target": {"time": leader_time(world, &original).await?}});
     let short = begin_restore(world, &original, "short", store::s3(), &target).await?;
-    expect_condition(world, &short, READY, "False", "pg has not archived its WAL").await?;
+    expect_condition(world, &short, Kind::Ready, "False", "pg has not archived its WAL").await?;
     original.delete_and_wait(world).await?;
     expect_rows(world, &short, "1,2").await?;
-    expect_condition(world, &short, "Restored", "Unknown", "before bootstrap.restore.target.time").await?;
+    expect_condition(world, &short, Kind::Restored, "Unknown", "before bootstrap.restore.target.time")
+        .await?;
     let warnings = ListParams::default().fields("type=Warning,reason=EndsBeforeTarget");
     let events = world.api::<Event>(namespace);
     wait::until("an Event warns", HEAL_TIMEOUT, async || {
@@ -65,5 +66,5 @@ async fn break_archiving(world: &E2eWorld, cluster: &Cluster) -> Result<()> {
     let mut repository = store::s3();
     repository["s3"]["credentialsSecret"] = json!(WRONG_KEYS);
     cluster.patch(world, &json!({"spec": {"backup": {"repositories": [repository]}}})).await?;
-    expect_condition(world, cluster, BACKUP_HEALTHY, "False", "credentialsSecret").await
+    expect_condition(world, cluster, Kind::BackupHealthy, "False", "credentialsSecret").await
 }

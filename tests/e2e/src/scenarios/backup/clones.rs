@@ -1,6 +1,7 @@
 //! Tests two ways to take load off the leader: backing up a standby, and cloning new members from a backup.
 
 use anyhow::{Result, ensure};
+use api::health::Kind;
 use api::names;
 use k8s_openapi::api::core::v1::Pod;
 use kube::api::LogParams;
@@ -47,7 +48,7 @@ pub(crate) async fn damage_only_copy(world: &E2eWorld) -> Result<()> {
     // Restoring a backup that contains the damaged page must fail, unless `skipVerification` is set (B8).
     let mut options = json!({"backup": request_backup(world, &cluster, "damaged").await?.name});
     let rescued = begin_restore(world, &cluster, "rescued", store::s3(), &options).await?;
-    expect_condition(world, &rescued, "Ready", "False", "does not pass its verification").await?;
+    expect_condition(world, &rescued, Kind::Ready, "False", "does not pass its verification").await?;
     options["skipVerification"] = json!(true);
     expect_rows(world, &begin_restore(world, &cluster, "rescued", store::s3(), &options).await?, "1,2")
         .await?;
@@ -76,5 +77,5 @@ async fn add_member_from_backup(world: &E2eWorld, cluster: &Cluster, ordinal: u8
 /// Changes `spec.backup`, and waits until the operator has accepted the change.
 async fn change_backup(world: &E2eWorld, cluster: &Cluster, change: &Value) -> Result<()> {
     cluster.patch(world, &json!({"spec": {"backup": change}})).await?;
-    expect_condition(world, cluster, "SpecValid", "True", "").await
+    expect_condition(world, cluster, Kind::SpecValid, "True", "").await
 }

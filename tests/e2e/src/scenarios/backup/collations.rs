@@ -1,7 +1,7 @@
 //! Rolls out, and restores into, an image whose C library sorts differently.
 
 use anyhow::{Context as _, Result, ensure};
-use api::conditions::types::{DEGRADED, RESTORED, ROLL_OUT_HALTED};
+use api::health::Kind;
 use serde_json::json;
 
 use super::{RESTORE_TIMEOUT, backup, store, wait_for_backup};
@@ -38,30 +38,30 @@ pub(crate) async fn change_sort_order(world: &E2eWorld) -> Result<()> {
     let copy =
         Cluster::minimal(world, &namespace, &json!({"metadata": {"name": "copy"}, "spec": spec})).await?;
     copy.wait_until_whole(world, 1, RESTORE_TIMEOUT).await?;
-    expect_condition(world, &copy, RESTORED, "True", "").await?;
+    expect_condition(world, &copy, Kind::Restored, "True", "").await?;
     ensure!(sql(world, &copy, FOUND_BY_INDEX).await? == "4", "the restore has not rebuilt the index");
-    expect_condition(world, &copy, DEGRADED, "False", "").await?;
+    expect_condition(world, &copy, Kind::Degraded, "False", "").await?;
     // The first image no longer fits the rebuilt index.
     expect_halt(world, &copy, &image).await?;
     wait_for_image(world, &copy, 1, OTHER_IMAGE).await?;
 
     cluster.patch(world, &json!({"spec": {"update": {"acceptCollationChangeOf": OTHER_IMAGE}}})).await?;
     wait_for_image(world, &cluster, 2, OTHER_IMAGE).await?;
-    expect_condition(world, &cluster, DEGRADED, "True", INDEX).await?;
+    expect_condition(world, &cluster, Kind::Degraded, "True", INDEX).await?;
     ensure!(sql(world, &cluster, FOUND_BY_INDEX).await? != "4", "the other image sorts as the first does");
     sql(world, &cluster, "REINDEX DATABASE CONCURRENTLY app").await?;
     for database in ["app", "postgres", "template1"] {
         sql(world, &cluster, &format!("ALTER DATABASE {database} REFRESH COLLATION VERSION")).await?;
     }
     ensure!(sql(world, &cluster, FOUND_BY_INDEX).await? == "4", "the rebuilt index misses rows");
-    expect_condition(world, &cluster, DEGRADED, "False", "").await?;
+    expect_condition(world, &cluster, Kind::Degraded, "False", "").await?;
     world.remove_namespace(&namespace).await
 }
 
 async fn expect_halt(world: &E2eWorld, cluster: &Cluster, image: &str) -> Result<()> {
     world.say(format!("{} gets {image}", cluster.name));
     cluster.patch(world, &json!({"spec": {"image": image}})).await?;
-    expect_condition(world, cluster, ROLL_OUT_HALTED, "True", INDEX).await?;
+    expect_condition(world, cluster, Kind::RollOutHalted, "True", INDEX).await?;
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 //! forced promotion (B1, B7).
 
 use anyhow::{Context, Result, ensure};
+use api::health::Kind;
 use api::names::{self, labels};
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::DeleteParams;
@@ -59,6 +60,6 @@ pub(crate) async fn continue_archive(world: &E2eWorld) -> Result<()> {
         .await?;
     let named =
         begin_restore(world, &cluster, "named", store::s3(), &json!({"backup": abandoned.name})).await?;
-    expect_condition(world, &named, "Ready", "False", "is not in the history of timeline").await?;
+    expect_condition(world, &named, Kind::Ready, "False", "is not in the history of timeline").await?;
     world.remove_namespace(&cluster.namespace).await
 }

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::{self, paths};
 use jiff::Timestamp;
 use serde_json::json;
@@ -45,10 +45,10 @@ pub(crate) async fn restore_up_to_a_hole(world: &E2eWorld) -> Result<()> {
         format!("{run} repo-rm archive/postgres/$({run} repo-ls archive/postgres --recurse | grep {hole}-)");
     run_in_member(world, &original, &["sh", "-c", &remove]).await?;
     let copy = begin_restore(world, &original, "copy", store::s3(), &target).await?;
-    expect_condition(world, &copy, types::READY, "False", "pg has not archived its WAL").await?;
+    expect_condition(world, &copy, Kind::Ready, "False", "pg has not archived its WAL").await?;
     original.delete_and_wait(world).await?;
     expect_rows(world, &copy, "1").await?;
-    expect_condition(world, &copy, types::RESTORED, "Unknown", hole).await?;
+    expect_condition(world, &copy, Kind::Restored, "Unknown", hole).await?;
     world.remove_namespace(&original.namespace).await
 }
 

@@ -1,7 +1,7 @@
 //! Restores with a manifest that does not fit the backup, and corrects it by editing.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::READY;
+use api::health::Kind;
 use api::names;
 use serde_json::json;
 
@@ -27,9 +27,9 @@ pub(crate) async fn correct_manifest(world: &E2eWorld) -> Result<()> {
         "bootstrap": {"restore": {"repository": "main"}},
     }});
     let copy = Cluster::minimal(world, &namespace, &change).await?;
-    expect_condition(world, &copy, READY, "False", "set spec.version to 17").await?;
+    expect_condition(world, &copy, Kind::Ready, "False", "set spec.version to 17").await?;
     copy.patch(world, &json!({"spec": {"version": 17}})).await?;
-    expect_condition(world, &copy, READY, "False", "it has shop (owner app)").await?;
+    expect_condition(world, &copy, Kind::Ready, "False", "it has shop (owner app)").await?;
     copy.patch(world, &json!({"spec": {"bootstrap": {"init": init}}})).await?;
     copy.wait_until_whole(world, 1, RESTORE_TIMEOUT).await?;
     let options = format!("dbname=shop host={}", copy.member_host(&names::pod(&copy.name, 0)));

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use api::PostgresCluster;
-use api::conditions::types::{ARCHIVE_GAP, BACKUP_HEALTHY};
+use api::health::Kind;
 use serde_json::Value;
 
 use super::{archive_all, expect_condition, expect_rows, restore, sql, start_cluster, store};
@@ -39,15 +39,18 @@ pub(crate) async fn close_gap(world: &E2eWorld) -> Result<()> {
         world.say(format!("{} keeps {size} MiB of WAL", member.name));
         ensure!(size <= MOST_WAL_MIB, "WAL takes more than its share of the volume");
     }
-    expect_condition(world, &cluster, ARCHIVE_GAP, "True", "was dropped").await?;
+    expect_condition(world, &cluster, Kind::ArchiveGap, "True", "was dropped").await?;
     cluster.delete_pod(world, seen.leader().context("nobody leads")?, None).await?;
     cluster.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
-    expect_condition(world, &cluster, ARCHIVE_GAP, "True", "was dropped").await?;
+    expect_condition(world, &cluster, Kind::ArchiveGap, "True", "was dropped").await?;
 
     store::set_reachable(world, &cluster.namespace, true).await?;
-    expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::BackupHealthy, "True", "").await?;
     let status = world.api::<PostgresCluster>(&cluster.namespace).get(&cluster.name).await?.status;
-    ensure!(status.unwrap_or_default().conditions.iter().all(|it| it.type_ != ARCHIVE_GAP), "the gap stays");
+    ensure!(
+        status.unwrap_or_default().conditions.iter().all(|it| it.type_ != Kind::ArchiveGap),
+        "the gap stays"
+    );
     archive_all(world, &cluster).await?;
     let rows: Vec<String> = (0..ROWS).map(|row| row.to_string()).collect();
     expect_rows(world, &restore(world, &cluster, "copy", Value::Null).await?, &rows.join(",")).await?;

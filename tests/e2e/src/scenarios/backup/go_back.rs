@@ -1,7 +1,7 @@
 //! Follows `docs/go-back-in-time.md` after a bad `DELETE`, and first makes the mistake that the page warns of.
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::json;
 
 use super::{archive_all, backup, expect_condition, expect_rows, sql, start_cluster};
@@ -44,8 +44,8 @@ pub(crate) async fn go_back_in_time(world: &E2eWorld) -> Result<()> {
 
     cluster.delete_and_wait(world).await?;
     let skipped = Cluster::minimal(world, &namespace, &change).await?;
-    expect_condition(world, &skipped, types::READY, "False", "nothing was restored").await?;
-    expect_condition(world, &skipped, types::RESTORE_SKIPPED, "True", "go-back-in-time.md").await?;
+    expect_condition(world, &skipped, Kind::Ready, "False", "nothing was restored").await?;
+    expect_condition(world, &skipped, Kind::RestoreSkipped, "True", "go-back-in-time.md").await?;
     let again = sql(world, &skipped, SUPERUSER_METHODS).await?;
     ensure!(again == logins, "the superuser's lines of pg_hba.conf now have {again:?}");
 
@@ -56,8 +56,8 @@ pub(crate) async fn go_back_in_time(world: &E2eWorld) -> Result<()> {
 
     restored.delete_and_wait(world).await?;
     let adopted = Cluster::minimal(world, &namespace, &change).await?;
-    expect_condition(world, &adopted, types::RESTORE_SKIPPED, "False", "this restore made").await?;
-    expect_condition(world, &adopted, types::READY, "True", "accepts writes").await?;
+    expect_condition(world, &adopted, Kind::RestoreSkipped, "False", "this restore made").await?;
+    expect_condition(world, &adopted, Kind::Ready, "True", "accepts writes").await?;
     ensure!(manual.unread.is_empty(), "no step runs these blocks: {:?}", manual.unread);
     world.remove_namespace(&namespace).await
 }

@@ -1,7 +1,7 @@
 //! Restores a database that has outgrown the size in its manifest.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::STORAGE_LOW;
+use api::health::Kind;
 use serde_json::json;
 
 use super::{RESTORE_TIMEOUT, backup, expect_condition, store, wait_for_backup};
@@ -26,7 +26,7 @@ pub(crate) async fn restore_into_growing_volume(world: &E2eWorld) -> Result<()> 
     let spec = json!({"instances": 1, "storage": storage("600Mi"), "bootstrap": restore});
     let copy =
         Cluster::minimal(world, &namespace, &json!({"metadata": {"name": "copy"}, "spec": spec})).await?;
-    expect_condition(world, &copy, STORAGE_LOW, "True", "600Mi, which may not grow further").await?;
+    expect_condition(world, &copy, Kind::StorageLow, "True", "600Mi, which may not grow further").await?;
     copy.patch(world, &json!({"spec": {"storage": storage("2Gi")}})).await?;
     copy.wait_until_whole(world, 1, RESTORE_TIMEOUT).await?;
     ensure!(sql(world, &copy, COUNT).await? == sql(world, &original, COUNT).await?, "rows are missing");

@@ -1,7 +1,7 @@
 //! One manifest imports a database through a fault, and after a loss restores its backups instead.
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use k8s_openapi::api::core::v1::{ConfigMap, Event, Pod};
 use kube::ResourceExt as _;
 use kube::api::{ListParams, LogParams};
@@ -58,11 +58,11 @@ pub(crate) async fn import_and_recover(world: &E2eWorld) -> Result<()> {
         it.status().and_then(|it| it.import.as_ref()).is_some_and(|it| it.awaits_acceptance())
     };
     new.wait_until(world, "the copy is complete and closed", FORM_TIMEOUT, is_held).await?;
-    expect_condition(world, &new, types::READY, "False", "app.public.orders").await?;
+    expect_condition(world, &new, Kind::Ready, "False", "app.public.orders").await?;
     new.patch(world, &json!({"spec": {"bootstrap": {"import": {"acceptMissingWrites": true}}}})).await?;
     wait_for_import(world, &new, 3).await?;
-    expect_condition(world, &new, types::IMPORT_SOURCE_CHANGED, "True", "app.public.orders").await?;
-    world.say(user.expect_words(3, "status pg", types::IMPORT_SOURCE_CHANGED).await?);
+    expect_condition(world, &new, Kind::ImportSourceChanged, "True", "app.public.orders").await?;
+    world.say(user.expect_words(3, "status pg", Kind::ImportSourceChanged.as_str()).await?);
     ensure_hidden(world, &new, &password).await?;
 
     let leader = new.leader(world).await?;
@@ -71,7 +71,7 @@ pub(crate) async fn import_and_recover(world: &E2eWorld) -> Result<()> {
         .await?;
     new.wait_until_whole(world, 3, HEAL_TIMEOUT).await?;
     ensure!(sql(world, &new, ORDERS).await? == at_snapshot, "the new leader lacks the snapshot's rows");
-    expect_condition(world, &new, types::IMPORT_SOURCE_CHANGED, "True", "app.public.orders").await?;
+    expect_condition(world, &new, Kind::ImportSourceChanged, "True", "app.public.orders").await?;
     wait_for_backup(world, &new).await?;
     sql(world, &new, "INSERT INTO orders VALUES (5000)").await?;
     let newest = sql(world, &new, ORDERS).await?;
@@ -80,8 +80,8 @@ pub(crate) async fn import_and_recover(world: &E2eWorld) -> Result<()> {
     ManualWalkthrough::new(world, &[REFERENCE]).await?.run(&home, "kubectl delete pvc").await?;
     let again = Cluster::from_example(world, &home, "import/matriarch.yaml", &change).await?;
     wait_for_import(world, &again, 3).await?;
-    let skipped = again.wait_for_condition(world, types::IMPORT_SKIPPED, |it| it.status == "True").await?;
-    ensure!(skipped.reason == reasons::RESTORED_INSTEAD, "{skipped:?}");
+    let skipped = again.wait_for_condition(world, Kind::ImportSkipped, |it| it.status == "True").await?;
+    ensure!(skipped.reason == Reason::RestoredInstead, "{skipped:?}");
     ensure!(sql(world, &again, ORDERS).await? == newest, "the cluster lacks the rows of its backups");
     world.remove_namespace(&home).await
 }

@@ -5,7 +5,7 @@ pub(crate) mod worst_day;
 use std::collections::BTreeSet;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::{ConfigMap, PersistentVolumeClaim, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry;
@@ -154,7 +154,7 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
         world.say(printed);
         cluster.wait_until_whole(world, 1, HEAL_TIMEOUT).await?;
         // The next command refuses a cluster that is not Ready, and the operator writes that a moment later.
-        expect_condition(world, &cluster, types::READY, "True", "").await?;
+        expect_condition(world, &cluster, Kind::Ready, "True", "").await?;
         ensure!(claims.get("pgdata-pg-0").await?.uid() == volume, "the volume was replaced");
         let after = identities(world, &cluster).await?;
         ensure!(after == before, "{before} became {after}");
@@ -214,7 +214,7 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     // The status may show the failure before the stop does.
     expect_unharmed(1, &unrehearsed, &["no repository has a backup and all WAL"]).await?;
     store::set_reachable(world, namespace, true).await?;
-    expect_condition(world, &cluster, types::BACKUP_HEALTHY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::BackupHealthy, "True", "").await?;
 
     // A leader checks its archive five seconds after its start, and then daily. So only the stop can find this gap.
     wait::until("the leader has checked its archive", HANG_LIMIT, async || {

@@ -3,7 +3,7 @@
 use std::process::Stdio;
 
 use anyhow::{Context as _, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
@@ -74,7 +74,7 @@ pub(crate) async fn restore_deleted_backups(world: &E2eWorld) -> Result<()> {
     };
     let expect_refusal = async |time, s3, words| {
         let rescued = Cluster::apply(world, &namespace, with_time(time, s3)).await?;
-        expect_condition(world, &rescued, types::READY, "False", words).await
+        expect_condition(world, &rescued, Kind::Ready, "False", words).await
     };
     expect_refusal(too_early, &unversioned, "the bucket keeps no versions, so its earlier state").await?;
     expect_refusal(too_early, s3, "before its first backup had ended").await?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result, ensure};
 use api::backups::BackupPhase;
-use api::conditions::types;
+use api::health::Kind;
 use api::major_upgrade::UpgradeStep;
 use api::{PostgresBackup, names};
 use futures::FutureExt as _;
@@ -154,7 +154,7 @@ impl<'a> Estate<'a> {
         let change = json!({"version": 18, "bootstrap": {"restore": {"target": {"time": old_time}}}});
         let copy = self.begin_copy("new", change).await?;
         let advice = format!("clusterUid to {old_directory} and spec.version to 17");
-        expect_condition(world, &copy, types::READY, "False", &advice).await?;
+        expect_condition(world, &copy, Kind::Ready, "False", &advice).await?;
         copy.patch(world, &json!({"spec": {"bootstrap": {"restore": {"target": null}}}})).await?;
         expect_rows(world, &copy, "1,2").await?;
         copy.delete(world).await?;
@@ -213,7 +213,7 @@ impl<'a> Estate<'a> {
             "bootstrap": {"restore": {"repository": "main", "optional": true}},
         }});
         let again = Cluster::minimal(world, &cluster.namespace, &manifest).await?;
-        expect_condition(world, &again, types::READY, "False", "set spec.version to 18").await?;
+        expect_condition(world, &again, Kind::Ready, "False", "set spec.version to 18").await?;
         again.patch(world, &json!({"spec": {"version": 18}})).await?;
         expect_rows(world, &again, "1,2").await?;
         world.remove_namespace(&cluster.namespace).await

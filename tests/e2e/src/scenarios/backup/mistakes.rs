@@ -4,7 +4,7 @@
 //! It also fails if a running leader does not initialize a repository whose location has changed.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::{BACKUP_HEALTHY, SPEC_VALID};
+use api::health::Kind;
 use serde_json::json;
 
 use super::{expect_condition, sql, start_cluster, store};
@@ -33,20 +33,20 @@ pub(crate) async fn correct_mistakes(world: &E2eWorld) -> Result<()> {
         let mut repository = store::s3();
         merge(&mut repository, &mistake);
         cluster.patch(world, &json!({"spec": {"backup": {"repositories": [repository]}}})).await?;
-        expect_condition(world, &cluster, BACKUP_HEALTHY, "False", advice).await?;
+        expect_condition(world, &cluster, Kind::BackupHealthy, "False", advice).await?;
     }
     // Correct only the Secret. The new value has a byte order mark and CRLF, like a file saved on Windows.
     // The S3 prefix is still `moved`, which holds no backup yet, so the leader must take a first backup.
     secret["AWS_SECRET_ACCESS_KEY"] = json!(format!("\u{feff}{}\r\n", store::CREDENTIALS[1].1));
     set_secret(world, &cluster.namespace, "wrong", &secret).await?;
-    expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::BackupHealthy, "True", "").await?;
 
     for (cron, status, words) in
         [("0 25 * * *", "False", "backup.schedules[0].cron"), ("0 1 * * *", "True", "")]
     {
         let schedules = json!([{"name": "nightly", "cron": cron, "type": "full"}]);
         cluster.patch(world, &json!({"spec": {"backup": {"schedules": schedules}}})).await?;
-        expect_condition(world, &cluster, SPEC_VALID, status, words).await?;
+        expect_condition(world, &cluster, Kind::SpecValid, status, words).await?;
     }
     ensure!(sql(world, &cluster, STARTED).await? == started, "a mistake has restarted PostgreSQL");
     world.remove_namespace(&cluster.namespace).await

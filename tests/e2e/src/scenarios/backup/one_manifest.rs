@@ -1,7 +1,7 @@
 //! One unchanged manifest creates a cluster, and brings back its newest rows after each of two lost namespaces.
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use k8s_openapi::api::core::v1::Namespace;
 use kube::Api;
 use serde_json::json;
@@ -54,12 +54,12 @@ pub(crate) async fn lose_namespaces(world: &E2eWorld) -> Result<()> {
         world.create_namespace(&home).await?;
     }
     let cluster = Box::pin(apply("0,1,2")).await?;
-    expect_condition(world, &cluster, types::RESTORED, "True", "everything that was archived").await?;
+    expect_condition(world, &cluster, Kind::Restored, "True", "everything that was archived").await?;
 
     let started = sql(world, &cluster, "SELECT pg_postmaster_start_time()").await?;
     cluster.patch(world, &json!({"spec": {"bootstrap": {"restore": null, "init": {"sql": null}}}})).await?;
-    expect_condition(world, &cluster, types::PROGRESSING, "False", "").await?;
-    expect_condition(world, &cluster, types::READY, "True", "accepts writes").await?;
+    expect_condition(world, &cluster, Kind::Progressing, "False", "").await?;
+    expect_condition(world, &cluster, Kind::Ready, "True", "accepts writes").await?;
     let now = sql(world, &cluster, "SELECT pg_postmaster_start_time()").await?;
     ensure!(now == started, "PostgreSQL was restarted at {now}");
     world.remove_namespace(&home).await?;

@@ -3,7 +3,7 @@
 //! The test fails if standbys remove unarchived WAL, or if the new leader archives only its own WAL.
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::api::DeleteParams;
@@ -35,7 +35,7 @@ pub(crate) async fn outage(world: &E2eWorld) -> Result<()> {
         let insert = format!("INSERT INTO large SELECT n, repeat(md5(n::text), 30) FROM {rows}");
         sql(world, &original, &insert).await?;
     }
-    expect_condition(world, &original, types::BACKUP_HEALTHY, "False", "check endpoint").await?;
+    expect_condition(world, &original, Kind::BackupHealthy, "False", "check endpoint").await?;
 
     let leader = original.leader(world).await?;
     let claims = world.api::<PersistentVolumeClaim>(&namespace);

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use anyhow::Result;
+use api::health::Kind;
 use api::names;
 use serde_json::json;
 
@@ -28,7 +29,7 @@ pub(crate) async fn restore_present_and_dropped(world: &E2eWorld) -> Result<()> 
     sql(world, &original, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     let present = begin_copy(world, &original, "present", &json!({})).await?;
     expect_rows(world, &present, "1").await?;
-    expect_condition(world, &present, "Restored", "Unknown", "accept no connections: doomed").await?;
+    expect_condition(world, &present, Kind::Restored, "Unknown", "accept no connections: doomed").await?;
     as_superuser("DROP DATABASE doomed", "SELECT").await?;
 
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
@@ -38,6 +39,6 @@ pub(crate) async fn restore_present_and_dropped(world: &E2eWorld) -> Result<()> 
     let target = json!({"bootstrap": {"restore": {"target": {"time": time}}}});
     let before = begin_copy(world, &original, "before", &target).await?;
     expect_rows(world, &before, "1,2").await?;
-    expect_condition(world, &before, "Restored", "True", "the target was reached").await?;
+    expect_condition(world, &before, Kind::Restored, "True", "the target was reached").await?;
     world.remove_namespace(&original.namespace).await
 }

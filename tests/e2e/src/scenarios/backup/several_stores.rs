@@ -6,7 +6,7 @@
 //! - a repository that is added later gets the history file of the current timeline.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::BACKUP_HEALTHY;
+use api::health::Kind;
 use serde_json::{Value, json};
 
 use super::{
@@ -39,7 +39,7 @@ pub(crate) async fn use_three_stores(world: &E2eWorld) -> Result<()> {
     sql(world, &cluster, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     archive_all(world, &cluster).await?;
     cluster.patch(world, &json!({"spec": {"backup": {"repositories": [store::s3(), azure, gcs]}}})).await?;
-    expect_condition(world, &cluster, BACKUP_HEALTHY, "True", "repository gcs").await?;
+    expect_condition(world, &cluster, Kind::BackupHealthy, "True", "repository gcs").await?;
     let first = wait_for_backup(world, &cluster).await?.repositories.remove(0).last_backup;
 
     store::set_reachable(world, namespace, false).await?;
@@ -47,7 +47,7 @@ pub(crate) async fn use_three_stores(world: &E2eWorld) -> Result<()> {
         sql(world, &cluster, &format!("INSERT INTO kept VALUES ({row})")).await?;
         sql(world, &cluster, "SELECT pg_switch_wal(), pg_sleep(1)").await?;
     }
-    expect_condition(world, &cluster, BACKUP_HEALTHY, "False", "repository main").await?;
+    expect_condition(world, &cluster, Kind::BackupHealthy, "False", "repository main").await?;
     let restore = async |name, repository| {
         let copy = begin_restore(world, &cluster, name, repository, &json!({})).await?;
         expect_rows(world, &copy, "1,2,3,4,5,6").await?;

@@ -1,7 +1,7 @@
 //! Two namespaces stand for two sites. Each has its own CA, so they can only talk through the store.
 
 use anyhow::{Context as _, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::ports;
 use api::requests::Request as _;
 use api::site::SiteSwitchover;
@@ -52,7 +52,7 @@ async fn rescue(
     manifest["spec"]["bootstrap"]["restore"] =
         serde_json::from_str(abandoned.lines().last().unwrap_or_default())?;
     let copy = Cluster::apply(world, &west.namespace, manifest).await?;
-    expect_condition(world, &copy, types::READY, "True", "").await?;
+    expect_condition(world, &copy, Kind::Ready, "True", "").await?;
     expect_notes(world, &copy, "rescue-0", "before extra").await?;
     copy.delete_and_wait(world).await
 }
@@ -90,8 +90,8 @@ async fn set_up(
     for words in ["west, the standby site", "east, last report", "Site lag"] {
         ensure!(status.contains(words), "the status lacks `{words}`: {status}");
     }
-    expect_condition(world, &west, types::DEGRADED, "False", "").await?;
-    west.wait_until_cleared(world, types::RECONCILING).await?;
+    expect_condition(world, &west, Kind::Degraded, "False", "").await?;
+    west.wait_until_cleared(world, Kind::Reconciling).await?;
     Ok([east, west])
 }
 
@@ -118,12 +118,12 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     ensure!(password(east).await? == password(west).await?, "the sites have different passwords");
 
     west.patch(world, &json!({"spec": {"site": null}})).await?;
-    expect_condition(world, west, types::SPEC_VALID, "False", "can only be removed").await?;
+    expect_condition(world, west, Kind::SpecValid, "False", "can only be removed").await?;
     west.patch(world, &json!({"spec": {"site": {"name": "west", "partner": "east"}}})).await?;
-    expect_condition(world, west, types::SPEC_VALID, "False", "in the group shop").await?;
+    expect_condition(world, west, Kind::SpecValid, "False", "in the group shop").await?;
     west.patch(world, &json!({"spec": {"site": {"name": "west", "partner": "east", "group": "shop"}}}))
         .await?;
-    expect_condition(world, west, types::SPEC_VALID, "True", "").await?;
+    expect_condition(world, west, Kind::SpecValid, "True", "").await?;
     let restart = format!("\"$MATRIARCH_PLUGIN\" restart -n {} --timeout=4m", west.namespace);
     manual.run_after(&restart, &east.namespace, "site switchover").await?;
     west.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
@@ -133,13 +133,13 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
         west.write_host()
     );
     ensure!(!is_standby_at(world, west, &both).await?, "clients do not find the primary");
-    expect_condition(world, west, types::BACKUP_HEALTHY, "True", "").await?;
+    expect_condition(world, west, Kind::BackupHealthy, "True", "").await?;
 
     store::set_reachable(world, &east.namespace, false).await?;
-    expect_condition(world, west, types::STANDBY_SITE_CURRENT, "False", "repository main").await?;
+    expect_condition(world, west, Kind::StandbySiteCurrent, "False", "repository main").await?;
     sql(world, west, "INSERT INTO notes VALUES ('extra')").await?;
     west.patch(world, &json!({"spec": {"instances": 0}})).await?;
-    expect_condition(world, west, types::READY, "False", "no member runs").await?;
+    expect_condition(world, west, Kind::Ready, "False", "no member runs").await?;
     store::set_reachable(world, &east.namespace, true).await?;
     manual.run(&east.namespace, "site promote").await?;
     sql(world, east, "INSERT INTO notes VALUES ('later')").await?;
@@ -151,10 +151,10 @@ pub(crate) async fn follow_manual(world: &E2eWorld) -> Result<()> {
     }
     Box::pin(rescue(world, &mut manual, [east, west], &abandoned)).await?;
 
-    expect_condition(world, east, types::BACKUP_HEALTHY, "True", "").await?;
+    expect_condition(world, east, Kind::BackupHealthy, "True", "").await?;
     west.delete_and_wait(world).await?;
     manual.run(&east.namespace, r#""site":null"#).await?;
-    east.wait_until_cleared(world, types::STANDBY_SITE_CURRENT).await?;
+    east.wait_until_cleared(world, Kind::StandbySiteCurrent).await?;
     ensure!(manual.unread.is_empty(), "not run: {:?}", manual.unread);
     east.wait_until_whole(world, 2, FORM_TIMEOUT).await.map(drop)
 }
@@ -180,11 +180,11 @@ pub(crate) async fn upgrade_one(world: &E2eWorld) -> Result<()> {
         wait::when(version.starts_with("18"), || version.clone())
     })
     .await?;
-    expect_condition(world, west, types::STANDBY_SITE_CURRENT, "False", "version is").await?;
+    expect_condition(world, west, Kind::StandbySiteCurrent, "False", "version is").await?;
     sql(world, west, "INSERT INTO notes VALUES ('upgraded')").await?;
     manual.run(&east.namespace, "site promote").await?;
     expect_notes(world, east, "pg-0", "before old").await?;
-    expect_condition(world, west, types::READY, "False", "this is the standby site").await
+    expect_condition(world, west, Kind::Ready, "False", "this is the standby site").await
 }
 
 /// Fails if a switchover needs a network between the sites, or an operator once it has begun.
@@ -238,6 +238,6 @@ pub(crate) async fn switch_while_cut_off(world: &E2eWorld) -> Result<()> {
     .await;
     control::scale(world, &operator, operator.spec.replicas.unwrap_or(2)).await?;
     outcome?;
-    expect_condition(world, east, types::READY, "True", "this is the standby site").await?;
+    expect_condition(world, east, Kind::Ready, "True", "this is the standby site").await?;
     west.wait_until_whole(world, 1, FORM_TIMEOUT).await.map(drop)
 }

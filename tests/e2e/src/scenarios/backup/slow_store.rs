@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::{reasons, types};
+use api::health::{Kind, Reason};
 use api::{PostgresCluster, names};
 use k8s_openapi::api::core::v1::{Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
@@ -65,12 +65,12 @@ pub(crate) async fn restore_through_outages(world: &E2eWorld) -> Result<()> {
     limit_rate(world, namespace, 600_000).await?;
     let copy = begin_restore(world, &original, "copy", store::s3(), &json!({})).await?;
 
-    expect_condition(world, &copy, types::READY, "False", "copying the backup: ").await?;
+    expect_condition(world, &copy, Kind::Ready, "False", "copying the backup: ").await?;
     faults::block_store(world, namespace, Denial::Reject).await?;
     watch_outage(world, &copy, "copying the backup").await?;
     faults::end_all(world).await?;
 
-    expect_condition(world, &copy, types::READY, "False", "replaying the archive: ").await?;
+    expect_condition(world, &copy, Kind::Ready, "False", "replaying the archive: ").await?;
     let services = world.api::<Service>(namespace);
     let mut service = services.get("s3").await?;
     services.delete("s3", &DeleteParams::default()).await.context("remove the name of the store")?;
@@ -109,8 +109,8 @@ async fn watch_outage(world: &E2eWorld, copy: &Cluster, step: &str) -> Result<()
 /// Reads the condition `Ready`, and fails if it reports a failed restore.
 async fn read_ready(world: &E2eWorld, namespace: &str, name: &str) -> Result<Option<Condition>> {
     let status = world.api::<PostgresCluster>(namespace).get_opt(name).await?.and_then(|it| it.status);
-    let ready = status.and_then(|status| status.conditions.into_iter().find(|it| it.type_ == types::READY));
-    ensure!(ready.as_ref().is_none_or(|it| it.reason != reasons::CANNOT_INITIALISE), "{ready:?}");
+    let ready = status.and_then(|status| status.conditions.into_iter().find(|it| it.type_ == Kind::Ready));
+    ensure!(ready.as_ref().is_none_or(|it| it.reason != Reason::CannotInitialise), "{ready:?}");
     Ok(ready)
 }
 

@@ -3,7 +3,7 @@
 //! Fails if a restore ignores its target, or if an error message does not say what can be restored.
 
 use anyhow::{Result, ensure};
-use api::conditions::types::READY;
+use api::health::Kind;
 use serde_json::json;
 
 use super::{
@@ -44,7 +44,7 @@ pub(crate) async fn restore_targets(world: &E2eWorld) -> Result<()> {
         (json!({"target": {"name": "typo"}}), "the archive ends before"),
     ] {
         let copy = begin_restore(world, &original, "corrected", store::s3(), &mistake).await?;
-        expect_condition(world, &copy, READY, "False", words).await?;
+        expect_condition(world, &copy, Kind::Ready, "False", words).await?;
     }
     let copy = restore(world, &original, "corrected", json!({"name": "before the 'upgrade'"})).await?;
     expect_rows(world, &copy, "1,2,3").await?;

@@ -1,7 +1,7 @@
 //! Tests backups on a volume: creation, expiry, and restores after the cluster is stopped or deleted.
 
 use anyhow::Result;
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::json;
 
 use super::{BACKUP_TIMEOUT, expect_condition, expect_rows, request_backup, sql, wait_for_backup};
@@ -16,7 +16,7 @@ pub(crate) async fn use_volume(world: &E2eWorld) -> Result<()> {
     let mut change = json!({"spec": {"instances": 1, "deletionPolicy": "Delete", "backup": {"repositories": [repository]}}});
     let original = create(change.clone()).await?;
     original.wait_until_whole(world, 1, FORM_TIMEOUT).await?;
-    expect_condition(world, &original, types::BACKUP_HEALTHY, "True", "lost with its disk").await?;
+    expect_condition(world, &original, Kind::BackupHealthy, "True", "lost with its disk").await?;
     sql(world, &original, "CREATE TABLE kept AS SELECT 1 AS a").await?;
     let second = request_backup(world, &original, "second").await?;
     wait::until("the first backup is removed", BACKUP_TIMEOUT, async || {
@@ -35,11 +35,11 @@ pub(crate) async fn use_volume(world: &E2eWorld) -> Result<()> {
     sql(world, &original, "INSERT INTO kept VALUES (2)").await?;
     // Row 2 is not archived yet. The leader must archive it when the cluster stops.
     original.patch(world, &json!({"spec": {"instances": 0}})).await?;
-    expect_condition(world, &original, types::READY, "False", "no member runs").await?;
+    expect_condition(world, &original, Kind::Ready, "False", "no member runs").await?;
 
     let from = |source| json!({"metadata": {"name": "copy"}, "spec": {"instances": 1, "bootstrap": {"restore": {"cluster": source}}}});
     let copy = create(from("gp")).await?;
-    expect_condition(world, &copy, types::SPEC_VALID, "False", "gp does not exist").await?;
+    expect_condition(world, &copy, Kind::SpecValid, "False", "gp does not exist").await?;
     expect_rows(world, &create(from("pg")).await?, "1,2").await?;
 
     original.delete_and_wait(world).await?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use ha::Record;
 
 use super::{DiskTrial, is_healthy};
@@ -64,7 +64,7 @@ pub(crate) async fn restore_with_silent_member(world: &E2eWorld) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(10)).await;
     let seen = trial.cluster.snapshot(world).await?;
     ensure!(waits(&seen), "the operator has not waited for {}: {seen}", silent.pod);
-    world.say(format!("{:?}", seen.condition(types::READY)));
+    world.say(format!("{:?}", seen.condition(Kind::Ready)));
     expect_repair(&trial, &newest).await?;
     ensure!(trial.identify_copies().await? == copies, "a member was cloned");
     trial.finish().await

@@ -4,10 +4,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use api::VolumeFault;
+use api::health::Kind;
 use futures::future::try_join_all;
 use serde_json::json;
 
-use super::{DiskTrial, VOLUME_FAULTY};
+use super::DiskTrial;
 use crate::client::gaps;
 use crate::cluster::{HANG_LIMIT, HEAL_TIMEOUT, report_duration};
 use crate::faults::MemberDisk;
@@ -48,7 +49,7 @@ pub(crate) async fn fail_leader(world: &E2eWorld) -> Result<()> {
     tokio::time::sleep(Duration::from_secs(5)).await;
     let seen = trial.cluster.snapshot(world).await?;
     ensure!(
-        seen.condition(VOLUME_FAULTY).is_some_and(|it| it.status == "True"),
+        seen.condition(Kind::VolumeFaulty).is_some_and(|it| it.status == "True"),
         "the fault is forgotten: {seen}"
     );
     trial.finish().await

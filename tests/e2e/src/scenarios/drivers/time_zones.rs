@@ -1,7 +1,7 @@
 //! Java sends the name of its time zone at each login, and Debian 13 has dropped the old names.
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::{Value, json};
 
 use super::programs::{DriverPod, container};
@@ -23,7 +23,7 @@ pub(crate) async fn connect_with_old_names(world: &E2eWorld) -> Result<()> {
     let spec = json!({"instances": 2, "durability": {"whenShort": "block"}, "proxy": {}});
     let cluster = Cluster::minimal(world, &namespace, &json!({"spec": spec})).await?;
     cluster.wait_until_whole(world, 2, FORM_TIMEOUT).await?;
-    expect_condition(world, &cluster, types::PROXY_READY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::ProxyReady, "True", "").await?;
 
     let containers: Vec<_> = OLD_NAMES.iter().enumerate().map(|(index, zone)| java_in(index, zone)).collect();
     let pod = DriverPod::start(world, &cluster, "java", &containers).await?;

@@ -1,6 +1,7 @@
 //! Other people's applications run from manifests alone, and write again after a failover. The tests' SQL only reads.
 
 use anyhow::{Context, Result, ensure};
+use api::health::Kind;
 use k8s_openapi::api::core::v1::Secret;
 use serde_json::json;
 
@@ -54,9 +55,9 @@ pub(crate) async fn airflow(world: &E2eWorld) -> Result<()> {
 
     let keys = |keys| json!({"spec": {"appSecretTemplate": {"keys": keys}}});
     it.cluster.patch(world, &keys(json!({"broker": "$(url)"}))).await?;
-    expect_condition(world, &it.cluster, "SecretKeysMissing", "True", "broker").await?;
+    expect_condition(world, &it.cluster, Kind::SecretKeysMissing, "True", "broker").await?;
     it.cluster.patch(world, &keys(json!({"password": "x"}))).await?;
-    expect_condition(world, &it.cluster, "SpecValid", "False", "appSecretTemplate.keys").await
+    expect_condition(world, &it.cluster, Kind::SpecValid, "False", "appSecretTemplate.keys").await
 }
 
 pub(crate) async fn keycloak(world: &E2eWorld) -> Result<()> {

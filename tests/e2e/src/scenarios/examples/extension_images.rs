@@ -1,7 +1,7 @@
 //! A running cluster gets an extension from an image, and keeps it through mistaken edits and a restore drill.
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::{Value, json};
 
 use super::installation::POSTGIS;
@@ -49,7 +49,7 @@ pub(crate) async fn add_and_break(world: &E2eWorld) -> Result<()> {
     })
     .await?;
     sql(world, &cluster, UPDATE).await?;
-    expect_condition(world, &cluster, types::PROGRESSING, "False", "").await?;
+    expect_condition(world, &cluster, Kind::Progressing, "False", "").await?;
     let before = cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
 
     for (mistake, words) in [
@@ -59,9 +59,9 @@ pub(crate) async fn add_and_break(world: &E2eWorld) -> Result<()> {
         (json!({"spec": {"postgres": null}}), "postgis-3, which does not load"),
     ] {
         cluster.patch(world, &mistake).await?;
-        expect_condition(world, &cluster, types::ROLL_OUT_HALTED, "True", words).await?;
+        expect_condition(world, &cluster, Kind::RollOutHalted, "True", words).await?;
         cluster.patch(world, &good).await?;
-        cluster.wait_until_cleared(world, types::ROLL_OUT_HALTED).await?;
+        cluster.wait_until_cleared(world, Kind::RollOutHalted).await?;
         let after = cluster.wait_until_whole(world, 2, HEAL_TIMEOUT).await?;
         ensure!(after.epoch() == before.epoch(), "{mistake} has reached the primary");
         ensure!(sql(world, &cluster, CHECK).await? == "t", "PostGIS answers wrongly");

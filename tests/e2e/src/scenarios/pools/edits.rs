@@ -1,7 +1,7 @@
 //! An edit of one pool touches only that pool. A wrong edit is refused, can be undone, and costs no volume.
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use serde_json::json;
 
@@ -48,9 +48,9 @@ pub(crate) async fn edit(world: &E2eWorld) -> Result<()> {
         ensure!(error.root_cause().to_string().contains(words), "{change}: {error:#}");
     }
     edit(json!({"parameters": {"max_connections": "20"}})).await?;
-    expect_condition(world, &cluster, types::SPEC_VALID, "False", "max_connections").await?;
+    expect_condition(world, &cluster, Kind::SpecValid, "False", "max_connections").await?;
     edit(json!({})).await?;
-    expect_condition(world, &cluster, types::SPEC_VALID, "True", "").await?;
+    expect_condition(world, &cluster, Kind::SpecValid, "True", "").await?;
 
     // Another cluster has the name, and then only the volume, that a new pool would need.
     let other = json!({"metadata": {"name": "pg--spare"}, "spec": {"instances": 1}});
@@ -59,10 +59,10 @@ pub(crate) async fn edit(world: &E2eWorld) -> Result<()> {
     let foreign = claim_uid(world, &other, "pg--spare-0").await?;
     other.delete_and_wait(world).await?;
     set_pools(world, &cluster, &[pool.clone(), spare()]).await?;
-    expect_condition(world, &cluster, types::SPEC_VALID, "False", "pg--spare").await?;
+    expect_condition(world, &cluster, Kind::SpecValid, "False", "pg--spare").await?;
     ensure!(cluster.snapshot(world).await?.member("pg--spare-0").is_none(), "a pod uses the other's volume");
     edit(json!({})).await?;
-    expect_condition(world, &cluster, types::SPEC_VALID, "True", "").await?;
+    expect_condition(world, &cluster, Kind::SpecValid, "True", "").await?;
 
     whole(world, &cluster).await?.ensure_untouched_since(&first)?;
     ensure!(

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::requests::{Request as _, Restart};
 use serde_json::json;
 
@@ -119,7 +119,7 @@ pub(crate) async fn stay_passive(world: &E2eWorld) -> Result<()> {
         ],
     )
     .await?;
-    expect_condition(world, &cluster, types::DEGRADED, "True", "pg--lost-0").await?;
+    expect_condition(world, &cluster, Kind::Degraded, "True", "pg--lost-0").await?;
     let before = cluster.snapshot(world).await?;
     cluster.patch(world, &Restart(now().to_string()).patch()).await?;
     let problem = |seen: &ClusterSnapshot| {
@@ -128,7 +128,7 @@ pub(crate) async fn stay_passive(world: &E2eWorld) -> Result<()> {
     };
     let after = cluster.wait_while(world, "the roll-out", HEAL_TIMEOUT + HANG_LIMIT, problem).await?;
     ensure!(!after.member("pg--lost-0").context("the pod is missing")?.ready, "it runs: {after}");
-    expect_condition(world, &cluster, types::READY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::Ready, "True", "").await?;
     client.finish(world, &cluster).await?;
     world.remove_namespace(&cluster.namespace).await
 }

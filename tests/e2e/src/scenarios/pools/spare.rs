@@ -1,7 +1,7 @@
 //! A spare acknowledges commits and leads. No write is lost when it is stopped or removed while it leads.
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::json;
 
 use super::{SPARE, changed, claim_uid, create, ensure_answer, set_pools, spare, wait_until_removed, whole};
@@ -25,7 +25,7 @@ pub(crate) async fn use_spare(world: &E2eWorld) -> Result<()> {
     let client = ClientPod::start(world, &cluster, &ClientOptions::default()).await?;
     cluster.patch(world, &json!({"spec": {"instances": 0}})).await?;
     cluster.wait_until(world, "all pods are gone", HEAL_TIMEOUT, |seen| seen.pods().next().is_none()).await?;
-    expect_condition(world, &cluster, types::READY, "False", "spec.instances is 0").await?;
+    expect_condition(world, &cluster, Kind::Ready, "False", "spec.instances is 0").await?;
     cluster.patch(world, &json!({"spec": {"instances": 2}})).await?;
     if whole(world, &cluster).await?.leader() != Some(SPARE) {
         switch_over(world, &cluster, Some(SPARE.to_owned())).await?;

@@ -1,7 +1,7 @@
 //! Backups, the proxy, evictions, certificates and deletion work with a pool of each role.
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::labels;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod};
 use kube::api::{EvictParams, ListParams};
@@ -27,8 +27,8 @@ pub(crate) async fn keep_up(world: &E2eWorld) -> Result<()> {
     let spec = json!({"instances": 1, "durability": {"whenShort": "block"},
         "pools": pools, "backup": backup, "proxy": {"replicas": 1}});
     let cluster = create(world, &spec).await?;
-    expect_condition(world, &cluster, types::BACKUP_HEALTHY, "True", "").await?;
-    expect_condition(world, &cluster, types::PROXY_READY, "True", "").await?;
+    expect_condition(world, &cluster, Kind::BackupHealthy, "True", "").await?;
+    expect_condition(world, &cluster, Kind::ProxyReady, "True", "").await?;
     let bench = Workbench::start(world, &cluster, None).await?;
     let session = bench.open_session(&bench.uri("proxy-libpq-uri").await?).await?;
     switch_over(world, &cluster, Some(SPARE.to_owned())).await?;

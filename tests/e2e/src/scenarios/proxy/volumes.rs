@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use anyhow::{Result, ensure};
-use api::conditions::types::SPEC_VALID;
+use api::health::Kind;
 use api::names::labels;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
 use kube::ResourceExt as _;
@@ -39,8 +39,14 @@ pub(crate) async fn replace(world: &E2eWorld) -> Result<()> {
 
     let storage = |size| json!({"spec": {"storage": {"size": size, "storageClass": "sized"}}});
     cluster.patch(world, &storage("256Mi")).await?;
-    expect_condition(world, &cluster, SPEC_VALID, "True", "until you run kubectl matriarch replace-volumes")
-        .await?;
+    expect_condition(
+        world,
+        &cluster,
+        Kind::SpecValid,
+        "True",
+        "until you run kubectl matriarch replace-volumes",
+    )
+    .await?;
     world.say(user.expect_words(1, "replace-volumes --yes", "more than 60 % of 256Mi").await?);
     cluster.snapshot(world).await?.ensure_untouched_since(&before)?;
 

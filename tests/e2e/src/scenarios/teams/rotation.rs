@@ -1,7 +1,7 @@
 //! A team rotates the passwords of two logins that share an owner, while `pgbench` logs in for each transaction.
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::names::{self, labels};
 use serde::Deserialize as _;
 use serde_json::{Value, json};
@@ -39,7 +39,7 @@ pub(crate) async fn rotate_two_logins(world: &E2eWorld) -> Result<()> {
         teams.create(world, (&team, kind, name), manifest["spec"].clone()).await?;
     }
     for (kind, name) in [(ROLE, "shop-blue"), (ROLE, "shop-green"), (DATABASE, "shop")] {
-        expect(world, (&team, kind, name), types::READY, "True", "").await?;
+        expect(world, (&team, kind, name), Kind::Ready, "True", "").await?;
     }
 
     let pod = names::pod(&cluster.name, 0);

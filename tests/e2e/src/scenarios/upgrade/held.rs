@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use api::{AgentRevision, Phase, names};
 use kube::api::PostParams;
 use serde_json::json;
@@ -58,7 +58,7 @@ pub(super) async fn stop_and_start(world: &E2eWorld, operator: &Operator, namesp
         pinned.is_some_and(|pinned| pinned.oldest_agent == AgentRevision::CURRENT)
     };
     let before = cluster.wait_until(world, "the status has the revision", HEAL_TIMEOUT, is_current).await?;
-    cluster.wait_until_cleared(world, types::AGENT_OUTDATED).await?;
+    cluster.wait_until_cleared(world, Kind::AgentOutdated).await?;
     wait_for_work_mem(world, cluster, EDITED).await?;
     stored.expect_logins(world, "1,2,3").await?;
 
@@ -88,7 +88,7 @@ async fn expect_hold(world: &E2eWorld, operator: &Operator, stored: &Stored) -> 
     operator.install_current(world, &json!({})).await?;
     cluster.set_parameter(world, "work_mem", EDITED).await?;
     // The condition is of the current generation, so the operator has seen the edit.
-    expect_condition(world, cluster, types::AGENT_OUTDATED, "True", "instances: 0").await?;
+    expect_condition(world, cluster, Kind::AgentOutdated, "True", "instances: 0").await?;
     tokio::time::sleep(EDIT_DELAY).await;
     ensure!(sql(world, cluster, "SHOW work_mem").await? != EDITED, "a held cluster has taken an edit");
     run_as(world, cluster, &stored.app, "INSERT INTO kept VALUES (3)").await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use anyhow::{Context, Result, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use serde_json::{Value, json};
 
 use super::{CURRENT, EARLIER, Operator, start_times, wait_for_agents, wait_for_work_mem};
@@ -45,7 +45,7 @@ pub(super) async fn replace_members(world: &E2eWorld, operator: &Operator, names
     let teams = Teams::install(world, &pg).await?;
     let objects = teams.grant_by_namespace(world, &pg).await?;
     pg.patch(world, &json!({"spec": {"proxy": {}}})).await?;
-    expect_condition(world, &pg, types::PROXY_READY, "True", "2 of 2").await?;
+    expect_condition(world, &pg, Kind::ProxyReady, "True", "2 of 2").await?;
     let with_sidecar = sidecar::start(world, &pg).await?;
     let image = pg.snapshot(world).await?.leader_pod()?.image.clone().context("a pod has no image")?;
     for node in world.nodes().await? {
@@ -67,11 +67,11 @@ pub(super) async fn replace_members(world: &E2eWorld, operator: &Operator, names
     }
     operator.install_current(world, &json!({"postgresImages": {"17": NEWER_POSTGRES}})).await?;
     for Running { cluster, .. } in &clusters {
-        expect_condition(world, cluster, types::UPDATE_WAITING, "True", NEWER_POSTGRES).await?;
+        expect_condition(world, cluster, Kind::UpdateWaiting, "True", NEWER_POSTGRES).await?;
     }
     expect_edits_without_restart(world, &clusters, "7MB").await?;
     teams.expect_kept(world, &pg, &objects).await?;
-    expect_condition(world, &pg, types::PROXY_READY, "True", "2 of 2").await?;
+    expect_condition(world, &pg, Kind::ProxyReady, "True", "2 of 2").await?;
 
     for running in clusters {
         Box::pin(running.fail_over_and_replace(world)).await?;

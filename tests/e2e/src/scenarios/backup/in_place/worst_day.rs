@@ -1,7 +1,7 @@
 //! Restores in place of a cluster whose pods could not come back, that is down, and that is stopped.
 
 use anyhow::{Context as _, Result, bail, ensure};
-use api::conditions::types;
+use api::health::Kind;
 use k8s_openapi::api::core::v1::{PersistentVolumeClaim, Pod, Secret, ServiceAccount};
 use kube::ResourceExt as _;
 use kube::api::{Patch, PatchParams};
@@ -55,7 +55,7 @@ pub(crate) async fn go_back_twice(world: &E2eWorld) -> Result<()> {
     archive_all(world, cluster).await?;
     let mistake = r#"rm "$PGDATA"/pg_wal/0000*; kill -9 "$(head -1 "$PGDATA/postmaster.pid")""#;
     exec(world, namespace, "pg-0", &["sh", "-c", mistake]).await?;
-    expect_condition(world, cluster, types::READY, "False", "").await?;
+    expect_condition(world, cluster, Kind::Ready, "False", "").await?;
     world.say(user.expect_words(1, &restore_to(second, ""), "--allow-data-loss").await?);
     world.say(user.expect_words(0, &restore_to(second, " --allow-data-loss"), "was not saved").await?);
     ensure_rows(world, cluster, "1,2").await?;

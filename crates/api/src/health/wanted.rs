@@ -4,31 +4,33 @@
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 
+use super::{Kind, Reason, status_text};
+
 /// The API server's limit for the message of a condition.
 const MAX_MESSAGE_BYTES: usize = 32_768;
 
 /// A condition without `lastTransitionTime`, which [`merge`] fills in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WantedCondition {
-    pub type_: String,
+    /// The type.
+    pub type_: Kind,
     /// `None` means `Unknown`.
     pub status: Option<bool>,
-    pub reason: String,
+    /// Why the condition has this status.
+    pub reason: Reason,
+    /// What has happened and what to do, for the user.
     pub message: String,
 }
 
 impl WantedCondition {
-    pub fn new(
-        type_: impl Into<String>,
-        status: bool,
-        reason: impl Into<String>,
-        message: impl Into<String>,
-    ) -> Self {
-        Self { type_: type_.into(), status: Some(status), reason: reason.into(), message: message.into() }
+    /// A condition that is true or false.
+    pub fn new(type_: Kind, status: bool, reason: Reason, message: impl Into<String>) -> Self {
+        Self { type_, status: Some(status), reason, message: message.into() }
     }
 
-    pub fn unknown(type_: impl Into<String>, reason: impl Into<String>, message: impl Into<String>) -> Self {
-        Self { type_: type_.into(), status: None, reason: reason.into(), message: message.into() }
+    /// A condition with the status `Unknown`.
+    pub fn unknown(type_: Kind, reason: Reason, message: impl Into<String>) -> Self {
+        Self { type_, status: None, reason, message: message.into() }
     }
 }
 
@@ -43,7 +45,7 @@ pub fn merge(
     let mut merged: Vec<Condition> = wanted
         .into_iter()
         .map(|wanted| {
-            let status = wanted.status.map_or("Unknown", |status| if status { "True" } else { "False" });
+            let status = status_text(wanted.status);
             let since = current
                 .iter()
                 .find(|old| old.type_ == wanted.type_ && old.status == status)
@@ -56,10 +58,9 @@ pub fn merge(
                 last_transition_time: since,
                 message,
                 observed_generation: generation,
-                // The API refuses an empty reason.
-                reason: if wanted.reason.is_empty() { "Unspecified".to_owned() } else { wanted.reason },
+                reason: wanted.reason.to_string(),
                 status: status.to_owned(),
-                type_: wanted.type_,
+                type_: wanted.type_.to_string(),
             }
         })
         .collect();
@@ -69,20 +70,29 @@ pub fn merge(
 
 #[cfg(test)]
 mod tests {
-    use super::{WantedCondition, merge};
+    use super::{Kind, Reason, WantedCondition, merge};
 
     #[test]
     fn the_time_changes_with_the_status_only() {
         let at = |second| jiff::Timestamp::from_second(second).unwrap();
-        let first =
-            merge(&[], vec![WantedCondition::new("Ready", false, "Cloning", "1 of 3")], Some(1), at(10));
-        let second =
-            merge(&first, vec![WantedCondition::new("Ready", false, "Cloning", "2 of 3")], Some(2), at(20));
+        let first = merge(
+            &[],
+            vec![WantedCondition::new(Kind::Ready, false, Reason::Starting, "1 of 3")],
+            Some(1),
+            at(10),
+        );
+        let second = merge(
+            &first,
+            vec![WantedCondition::new(Kind::Ready, false, Reason::Starting, "2 of 3")],
+            Some(2),
+            at(20),
+        );
         assert_eq!(second[0].last_transition_time.0, at(10));
         assert_eq!((second[0].message.as_str(), second[0].observed_generation), ("2 of 3", Some(2)));
-        let third = merge(&second, vec![WantedCondition::unknown("Ready", "", "")], Some(2), at(30));
+        let third =
+            merge(&second, vec![WantedCondition::unknown(Kind::Ready, Reason::Unknown, "")], Some(2), at(30));
         assert_eq!(third[0].last_transition_time.0, at(30));
         assert_eq!((second[0].status.as_str(), third[0].status.as_str()), ("False", "Unknown"));
-        assert_eq!(third[0].reason, "Unspecified");
+        assert_eq!(third[0].reason, "Unknown");
     }
 }
