@@ -122,3 +122,13 @@ fn a_new_object_says_that_nobody_has_observed_it() {
         assert_eq!(status["properties"]["observedGeneration"]["type"], "integer");
     }
 }
+
+/// One condition too many would fail the whole write of the status.
+#[test]
+fn the_status_has_room_for_a_condition_of_every_type() {
+    let crd = serde_json::to_value(&api::crds()[0]).unwrap();
+    let status = &crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["status"];
+    let limit = status["properties"]["conditions"]["maxItems"].as_u64().unwrap();
+    let types = api::health::Kind::ALL.len();
+    assert!(limit >= types as u64, "status.conditions has room for {limit} of {types} types");
+}
