@@ -186,7 +186,7 @@ pub struct PostgresClusterStatus {
 
     /// Conditions: Ready, Progressing, Degraded, QuorumAvailable and others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
-    #[schemars(length(max = 32))]
+    #[schemars(length(max = 64))]
     #[x_kube(merge_strategy = ListMerge::Map(vec!["type".into()]))]
     pub conditions: Vec<Condition>,
 }
