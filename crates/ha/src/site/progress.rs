@@ -1,23 +1,29 @@
-//! How far a site has come since it joined its group.
+//! Remembers a site's last change of role between active and standby. It is part of the site's record.
+//!
+//! - A *tenure* is one site's time as the active one. Each tenure has its own backup directory.
+//! - A standby site *takes over* when it becomes active, and the active site *resigns* when it becomes standby.
+//! - A site that was replaced by a promotion may hold commits that its partner lacks. A *rescue* archives
+//!   their WAL, before the site's data directories are restored from the partner's backups.
 
 use serde::{Deserialize, Serialize};
 
 use super::Tenure;
 use crate::{Epoch, MemberId, Position};
 
-/// A site begins as `Unconfirmed` or `Joined`, and then alternates between the other two.
+/// A site begins as `Unconfirmed` or `Joined`, and then alternates between `TookOver` and `Resigned`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "StoredProgress", into = "StoredProgress")]
 pub enum SiteProgress {
-    /// The site has created a database. Its partner may have done so too, so no client is admitted yet.
+    /// The site has created a database. Its partner may have done so too, so no client is admitted until
+    /// every store shows that this site is the only one.
     Unconfirmed,
-    /// The site has the role in which it joined its group.
+    /// The site still has the role in which it joined its group.
     Joined,
     /// The site was the standby site, and has become the active one.
     TookOver {
         takeover: Takeover,
-        /// The rescue of an earlier tenure, which agents of revision 4 leave in the record. It is kept only
-        /// because such an agent would take the same write without it for an edited record.
+        /// The rescue of an earlier tenure, which agents of revision 4 leave in the record. It is only written
+        /// back: such an agent compares copies of the record, and would take one without it for a manual edit.
         outdated_rescue: Option<Rescued>,
     },
     /// The site was the active one, and has become the standby site.
@@ -25,7 +31,7 @@ pub enum SiteProgress {
         former: FormerTenure,
         /// How the former tenure began, unless it was the first.
         takeover: Option<Takeover>,
-        /// The last rescue. [`Self::rescued`] leaves out an outdated one.
+        /// The last rescue, which may be of an earlier tenure. [`Self::rescued`] leaves such a one out.
         rescued: Option<Rescued>,
     },
 }
@@ -34,9 +40,11 @@ pub enum SiteProgress {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Takeover {
+    /// The first epoch in which the site was active.
     pub epoch: Epoch,
+    /// True for a promotion by a user, false for a switchover by the partner.
     pub is_forced: bool,
-    /// Whether a leader has opened its gate since.
+    /// Whether a leader has admitted clients since.
     pub has_served: bool,
 }
 
@@ -45,10 +53,11 @@ pub struct Takeover {
 #[serde(rename_all = "camelCase")]
 pub struct FormerTenure {
     pub tenure: Tenure,
+    /// The tenure's last leader. A rescue waits for it, because it may have the most WAL.
     pub leader: MemberId,
 }
 
-/// A restore from the tenure's directory in `repository` reaches `end`.
+/// The result of a rescue: a restore from the tenure's backup directory in `repository` reaches `end`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Rescued {
@@ -86,7 +95,8 @@ impl SiteProgress {
         rescued.as_ref().filter(|rescued| rescued.tenure == former.tenure)
     }
 
-    /// The progress after the site's tenure has ended. Without a leader, it has no commits to rescue.
+    /// The progress after the site's tenure has ended. `former` is `None` if the record named no leader. The
+    /// site then has no commits to rescue, so it does not become `Resigned`.
     pub(crate) fn resigned(&self, former: Option<FormerTenure>) -> Self {
         let takeover = self.takeover();
         match former {
@@ -102,7 +112,7 @@ impl SiteProgress {
     }
 }
 
-/// The fields of the record's JSON, which agents of revision 4 also read and write.
+/// [`SiteProgress`] as the record's JSON has it. Agents of revision 4 also read and write these fields.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct StoredProgress {
