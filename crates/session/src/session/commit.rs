@@ -1,10 +1,16 @@
-//! Takes a ticket before each commit point, and acts on the verdict if the connection ends behind it.
+//! Finds out whether a transaction has committed, if the server connection is lost during its commit.
 //!
-//! A commit point is a `COMMIT`, or the Sync that ends writes outside a block. It stays in the inbox until the
-//! ticket is there, so a transaction without a ticket cannot have committed.
+//! - A *commit point* is the client's message that commits: a `COMMIT`, or the Sync that ends writes outside a
+//!   transaction block.
+//! - Before it sends a commit point, the proxy reads the transaction's id and WAL position: the *ticket*. The
+//!   commit point waits in the inbox meanwhile, so a transaction that still awaits its ticket cannot have committed.
+//! - If the connection ends after the commit point was sent, the outcome is in [`Doubt`]. The proxy shows the
+//!   ticket to the leader's agent, whose *verdict* is committed, not committed or unknown.
 //!
 //! The commit is not sent in the same write as the ticket's query, because the ticket could then be lost
 //! while the commit survives.
+//!
+//! `holds(Rule::…)` is always true in production. Only the simulator switches a rule off.
 
 use super::{Block, Session, Step};
 use crate::internal::NAME;
@@ -15,6 +21,9 @@ use crate::sql::{Kind, Statement};
 use crate::tags::{backend, field, frontend};
 use crate::verdict::Ticket;
 
+/// How many messages [`Session::convert_query`] writes. The server answers each of them.
+const CONVERTED_MESSAGES: usize = 7;
+
 /// Whether this is the warning of a commit that has stopped waiting for its standbys (P2). Only a member without the
 /// commit guard sends it. Its SQLSTATE is that of any warning, but the name of its routine is never translated.
 pub(super) fn is_unreplicated(tag: u8, body: &[u8]) -> bool {
@@ -22,7 +31,8 @@ pub(super) fn is_unreplicated(tag: u8, body: &[u8]) -> bool {
 }
 
 impl Session {
-    /// Another server commits by itself, so with `dblink` a verdict would tell only a part.
+    /// Whether the database is known to have neither `dblink` nor a foreign table. With those, another server
+    /// commits by itself, so a verdict would cover only a part of the work.
     fn commits_only_here(&self, step: &Step<'_>) -> bool {
         step.database.was_scanned()
             && !step.database.findings.commits_elsewhere()
@@ -34,6 +44,8 @@ impl Session {
         self.request.effects.commits_elsewhere || self.status != Status::Idle && self.block_commits_elsewhere
     }
 
+    /// Whether this request's commit takes a ticket. A ticket is useless if an earlier part of the request may
+    /// have committed without one.
     pub(super) fn resolves_commits(&self, step: &Step<'_>) -> bool {
         self.config.resolve_commits && !self.request.effects.may_commit && self.commits_only_here(step)
     }
@@ -44,7 +56,8 @@ impl Session {
         self.request.effects.may_commit && !(self.is_on_standby() && self.commits_only_here(step))
     }
 
-    /// Whether a read outside a block may have committed a write, through a view that no scan has found yet.
+    /// Whether a read outside a block may have committed a write, through a view that is newer than the last
+    /// scan of the database.
     pub(super) fn may_have_committed_read(&self, step: &Step<'_>) -> bool {
         let (request, effects) = (&self.request, &self.request.effects);
         effects.reads_outside_block
@@ -59,14 +72,16 @@ impl Session {
         crate::parameters::get(&self.parameters, b"in_hot_standby") == Some(b"on")
     }
 
-    /// Returns false if `statement` is a commit point that must wait for its ticket.
+    /// Returns false if `statement` is a commit point that must wait for its ticket. The `COMMIT` of an empty or
+    /// failed transaction commits nothing, and needs none.
     pub(super) fn ensure_ticket_for(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
         let has_work = self.status == Status::InBlock || self.request.effects.statements > 0;
         let has_failed = self.status == Status::Failed || self.block == Block::Lost;
         statement.kind != Kind::Commit || !has_work || has_failed || self.ensure_ticket(step)
     }
 
-    /// Returns false if the client's next message, which is a commit point, must wait for its ticket.
+    /// Call this when the client's next message is a commit point. If that still needs a ticket, asks the server
+    /// for one and returns false: the message must wait.
     pub(super) fn ensure_ticket(&mut self, step: &mut Step<'_>) -> bool {
         if self.request.commit != Commit::NotDue || !self.resolves_commits(step) {
             return true;
@@ -79,10 +94,11 @@ impl Session {
         false
     }
 
-    /// Runs the write of a Query in the extended protocol, which lets the ticket precede the commit. The Query
-    /// itself stays in the inbox, and is sent as a Sync.
+    /// Runs the write of a simple Query in the extended protocol, because a Query would commit at once and leave
+    /// no moment for the ticket. The Query itself stays in the inbox, and is later sent as the Sync that commits.
     pub(super) fn convert_query(&mut self, text: &[u8], step: &mut Step<'_>) {
         let out = &mut step.output.to_server;
+        // A Query would drop the unnamed statement too.
         message::close(out, Target::Statement, b"");
         message::close(out, Target::Statement, NAME);
         message::parse(out, NAME, text, NO_TYPES);
@@ -91,12 +107,13 @@ impl Session {
         message::execute(out, NAME);
         message::close(out, Target::Portal, NAME);
         let request = &mut self.request;
-        request.unanswered.extend((0..7).map(|_| Unanswered::Converted));
+        request.unanswered.extend((0..CONVERTED_MESSAGES).map(|_| Unanswered::Converted));
         (request.is_converted, request.does_work) = (true, true);
         self.ensure_ticket(step);
     }
 
-    /// Finds the ticket among the answers that are withheld. They stay so, or the request could not run again.
+    /// Finds the ticket among the server's answers, and lets the commit point go once all of them have arrived.
+    /// The answers stay withheld from the client, because a request that it has seen answered cannot run again.
     pub(super) fn look_for_ticket(&mut self) {
         let request = &mut self.request;
         if request.flow != Flow::Paused || !request.commit.is_withheld() {
@@ -124,6 +141,7 @@ impl Session {
         }
         let mut rest = self.inbox.unsent();
         let mut tags = std::iter::from_fn(|| message::take_message(&mut rest)).map(|(tag, _)| tag);
+        // Only a Terminate may follow the commit point.
         if tags.any(|tag| matches!(tag, frontend::QUERY | frontend::SYNC))
             && tags.next().is_none_or(|tag| tag == frontend::TERMINATE)
         {
@@ -131,7 +149,7 @@ impl Session {
         }
     }
 
-    /// The withheld answers up to the ticket's last. The client gets them after the verdict.
+    /// The withheld answers up to the end of the ticket's query. The client gets them after the verdict.
     pub(super) fn answers_before_commit<'a>(&self, withheld: &'a [u8]) -> &'a [u8] {
         let is_ticket = |message: &Unanswered| matches!(message, Unanswered::Ticket);
         let mut left = self.request.unanswered.iter().rposition(is_ticket).map_or(0, |last| last + 1);
@@ -150,7 +168,7 @@ impl Session {
             || self.status != Status::Idle && self.block_has_write && self.holds(Rule::RememberBlockWrites)
     }
 
-    /// What is known of a commit point that was sent, when its connection ends.
+    /// What is known of the commit when the server connection ends. `None` if no commit point was sent.
     pub(super) fn doubt(&self, step: &Step<'_>) -> Option<Doubt> {
         let is_dirty = self.request.effects.dirties || self.state.is_dirty();
         Some(match self.request.commit {
@@ -158,6 +176,7 @@ impl Session {
             _ if !self.resolves_commits(step) => Doubt::Lasting,
             Commit::Sent(Some(_)) if !self.holds(Rule::AskForVerdict) => Doubt::None,
             Commit::Sent(Some(ticket)) => Doubt::UntilVerdict(ticket),
+            // From here on, the transaction had no id when its ticket was read, so no verdict is possible.
             // A cursor `WITH HOLD` runs during the commit, and can write then.
             Commit::Sent(None) if is_dirty => Doubt::Lasting,
             // `NOTIFY` takes its id only in the commit. It must not run again, because listeners may have got it.
@@ -176,11 +195,12 @@ impl Session {
         self.prepared.leave_server();
     }
 
-    /// Gives the answers that the server would have given to the commit point.
+    /// Tells the client that its commit has succeeded, with the answers that the lost server would have given.
     pub(super) fn acknowledge(&mut self, step: &mut Step<'_>) {
         let (request, mut answers) = (&self.request, Vec::new());
         let is_statement =
             matches!(request.unanswered.front(), Some(Unanswered::Execute | Unanswered::Query));
+        // Only a `COMMIT` gets this tag, and only once. A converted Query has the tag of its write.
         if is_statement && !request.is_converted && request.commit != Commit::Acknowledged {
             message::write(&mut answers, backend::COMMAND_COMPLETE, |out| {
                 message::put_string(out, b"COMMIT");
@@ -198,13 +218,17 @@ impl Session {
     }
 }
 
+/// How long the outcome of a commit stays unknown after its server connection has ended.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Doubt {
-    /// It has committed, or nothing durable was at stake.
+    /// There is no doubt: it has committed, or nothing durable was at stake.
     None,
+    /// The leader's agent can tell from this ticket.
     UntilVerdict(Ticket),
-    /// It has changed no row, but a view that no scan has found yet may have sent a notification. The end of the run
-    /// disconnects all listeners, so that even a committed notification can reach nobody.
+    /// It has changed no row, but a view that is newer than the last scan may have sent a notification. It counts as
+    /// committed once the server's *run* (its time as primary) has ended: that disconnects all listeners, so that
+    /// even a committed notification can reach nobody.
     UntilEndOfRun,
+    /// Nobody can tell, so the session ends with the error 08007 (`transaction_resolution_unknown`).
     Lasting,
 }
