@@ -1,4 +1,8 @@
-//! The acts after an attempt: on to the new directory, or back to the old one. Each can be repeated.
+//! Ends an attempt at a major upgrade: switches to the new data directory, or returns to the old one.
+//!
+//! `pg_upgrade --link` has built the *converted* directory, `pgdata.upgrade`, beside the old one. The *marker*,
+//! `upgrade.json`, says that it is complete. The upgrade is *committed* once the record names its system
+//! identifier. Each function here can be repeated after a crash.
 
 use std::time::Duration;
 
@@ -8,34 +12,40 @@ use postgres::{Layout, upgrade};
 use super::{continuity, pause_clock};
 use crate::acts::context::Context;
 use crate::clock;
+use crate::supervisor::next_container::ProgramsEnded;
 
 /// The removal of the old directory would compete with the start of PostgreSQL, for which clients wait.
 const REMOVAL_DELAY: Duration = Duration::from_secs(5);
 
-/// Makes the converted directory the data directory.
-pub(crate) async fn adopt(context: &Context, system: u64) -> anyhow::Result<()> {
-    let Context { server, upgrade: shared, .. } = context;
-    let _directory = shared.directory.lock().await;
-    let _ended = shared.next.end_programs(&server.postmaster).await?;
-    let promise = context.promise.get();
-    let recorded = promise.last_record.and_then(|record| record.system_identifier);
-    ensure!(recorded == Some(system), "the upgrade is not stored on the volume");
+/// Makes the converted directory the data directory, after the upgrade to `new_system_identifier` was committed.
+pub(crate) async fn adopt(context: &Context, new_system_identifier: u64) -> anyhow::Result<()> {
+    let server = &context.server;
+    let _directory_lock = context.upgrade.directory.lock().await;
+    let _programs_ended = end_upgrade_programs(context).await?;
+    // A lost record is restored from the members' volumes, and must not come back without the commit.
+    let recorded = context.promise.get().last_record.and_then(|record| record.system_identifier);
+    ensure!(recorded == Some(new_system_identifier), "the upgrade is not stored on the volume");
+    // The switch renames the data directory.
     ensure!(server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
 
-    if upgrade::switch_directories(&server.layout, system).await? {
-        context.promise.update(move |promise| promise.adopt(system)).await?;
+    // The marker is removed last, so that all of these steps run again after a crash between them.
+    if upgrade::switch_directories(&server.layout, new_system_identifier).await? {
+        context.promise.update(move |promise| promise.adopt(new_system_identifier)).await?;
         continuity::after_switch(context).await?;
         upgrade::remove_marker(&server.layout).await?;
     }
-    shared.read_marker(&server.layout).await?;
-    shared.update(|state| {
-        (state.needs_revert, state.control_file_changed_at) = (false, clock::now());
-        state.paused_at = pause_clock::load_start(&context.config.places, system);
+    context.upgrade.read_marker(&server.layout).await?;
+    context.upgrade.update(|state| {
+        state.needs_revert = false;
+        state.control_file_changed_at = clock::now();
+        // The clients' pause began in the old version's container, and this agent reports its length.
+        state.paused_at = pause_clock::load_start(&context.config.places, new_system_identifier);
     });
     tokio::spawn(remove_former_directory(server.layout.clone()));
     Ok(())
 }
 
+/// Removes the old version's data directory, which [`adopt`] has put aside.
 pub(super) async fn remove_former_directory(layout: Layout) {
     tokio::time::sleep(REMOVAL_DELAY).await;
     if let Err(error) = upgrade::remove_former(&layout).await {
@@ -46,19 +56,26 @@ pub(super) async fn remove_former_directory(layout: Layout) {
     }
 }
 
-/// Makes the old directory usable again. The converted one stays, because a commit may still be under way.
+/// Makes the old directory usable again, whose control file `pg_upgrade` has renamed. The converted directory
+/// stays, because the write that commits the upgrade may still reach the record.
 pub(crate) async fn revert(context: &Context) -> anyhow::Result<()> {
-    let Context { server, upgrade: shared, .. } = context;
+    let layout = &context.server.layout;
+    // Standbys can no longer fetch the converted catalog.
     context.channel.offer_archive(None);
-    let _ended = shared.next.end_programs(&server.postmaster).await?;
-    upgrade::revert(&server.layout).await?;
-    shared.read_marker(&server.layout).await?;
-    shared.update(|state| (state.needs_revert, state.control_file_changed_at) = (false, clock::now()));
+    let _programs_ended = end_upgrade_programs(context).await?;
+    upgrade::revert(layout).await?;
+    context.upgrade.read_marker(layout).await?;
+    context.upgrade.update(|state| {
+        state.needs_revert = false;
+        state.control_file_changed_at = clock::now();
+    });
     Ok(())
 }
 
+/// Removes the converted directory of an attempt that was given up.
 pub(crate) async fn discard_conversion(context: &Context) -> anyhow::Result<()> {
-    let _directory = context.upgrade.directory.lock().await;
+    let _directory_lock = context.upgrade.directory.lock().await;
+    // The directory may hold the only usable data if its upgrade is committed, or still can be (S6).
     let record = context.promise.get().last_record.context("no record is stored")?;
     let needed = [record.system_identifier, record.upgrade.map(|attempt| attempt.system_identifier)];
     let converted = context.upgrade.get().converted;
@@ -69,9 +86,10 @@ pub(crate) async fn discard_conversion(context: &Context) -> anyhow::Result<()> 
     discard_directory(context).await
 }
 
-/// Removes what a trial or an unfinished conversion has left. Only the protocol discards a finished one.
+/// Removes what a trial run or an unfinished conversion has left. A directory with a marker stays, because only
+/// the protocol knows whether it is needed, and then orders [`discard_conversion`].
 pub(super) async fn remove_leftovers(context: &Context) -> anyhow::Result<()> {
-    let _directory = context.upgrade.directory.lock().await;
+    let _directory_lock = context.upgrade.directory.lock().await;
     let layout = &context.server.layout;
     let searched = layout.clone();
     if postgres::files::off_thread::run(move || upgrade::has_leftovers(&searched)).await
@@ -82,11 +100,19 @@ pub(super) async fn remove_leftovers(context: &Context) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The caller holds the directory's lock.
 async fn discard_directory(context: &Context) -> anyhow::Result<()> {
-    let Context { server, upgrade: shared, .. } = context;
+    let layout = &context.server.layout;
+    // The catalog that standbys fetch and the trial run's result both refer to files that are removed here.
     context.channel.offer_archive(None);
-    shared.results.lock().prepared = None;
-    let _ended = shared.next.end_programs(&server.postmaster).await?;
-    upgrade::discard(&server.layout).await?;
-    shared.read_marker(&server.layout).await.map(drop)
+    context.upgrade.results.lock().prepared = None;
+    let _programs_ended = end_upgrade_programs(context).await?;
+    upgrade::discard(layout).await?;
+    context.upgrade.read_marker(layout).await.map(drop)
+}
+
+/// Waits until `pg_upgrade` and its servers are gone, because they could still write to both directories. They
+/// run partly in the container `next`, and can outlive an agent. None starts until the result is dropped.
+async fn end_upgrade_programs(context: &Context) -> anyhow::Result<ProgramsEnded> {
+    Ok(context.upgrade.next.end_programs(&context.server.postmaster).await?)
 }

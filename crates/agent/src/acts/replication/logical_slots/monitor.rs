@@ -1,4 +1,8 @@
-//! Looks after the logical slots of the running server.
+//! Polls the running server's logical slots, and helps PostgreSQL to copy them to the standbys.
+//!
+//! A slot survives a failover only if the new primary has a *ready* copy: one that is synced and valid. The agent's
+//! measures for that are called the *rules* (`rules_apply`). They apply with `spec.logicalReplication`, and after
+//! it was switched off for as long as this member has a logical slot.
 //!
 //! This is no upkeep task, because it must go on during a long one, such as the creation of a database.
 
@@ -19,7 +23,11 @@ use crate::clock;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
+/// A [`Reminder`] pauses for the time that it has waited so far, divided by this.
+const REMINDER_PAUSE_DIVISOR: u32 = 4;
 const MAX_REMINDER_PAUSE: Duration = Duration::from_secs(10);
+/// A shorter failure is not logged, because it usually means that the server is stopping.
+const FIRST_WARNING_AFTER: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
 pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
@@ -29,7 +37,7 @@ pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
         tracing::warn!(error = format!("{error:#}"), "it is unknown whether the volume has logical slots");
     }
     if context.server.postmaster.current_state().pid().is_some() {
-        // The first decision needs to know the server's version.
+        // This caches the server's version, from which the first decision learns whether slots can fail over.
         context.server.binaries()?;
     }
     tokio::spawn(run(Arc::clone(context)));
@@ -37,7 +45,9 @@ pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
 }
 
 async fn run(context: Arc<Context>) {
-    let (mut session, mut reminder, mut warn_at) = (None, Reminder::default(), None);
+    let mut session = None;
+    let mut reminder = Reminder::default();
+    let mut warn_at = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
         if !rules_apply(&context) {
@@ -45,64 +55,81 @@ async fn run(context: Arc<Context>) {
             context.server.facts.update(|facts| facts.logical_slots = None);
             continue;
         }
-        let Err(error) = Box::pin(look(&context, &mut session, &mut reminder)).await else {
+        let Err(error) = Box::pin(maintain_slots(&context, &mut session, &mut reminder)).await else {
             warn_at = None;
             continue;
         };
-        // A single failure usually means that the server is stopping.
         let now = clock::now();
-        if now >= *warn_at.get_or_insert(now.after(SQL_TIMEOUT)) {
+        if now >= *warn_at.get_or_insert(now.after(FIRST_WARNING_AFTER)) {
             tracing::warn!(error = format!("{error:#}"), "the logical slots cannot be maintained");
             warn_at = Some(now.after(WARNING_INTERVAL));
         }
     }
 }
 
-async fn look(context: &Context, kept: &mut Option<Session>, reminder: &mut Reminder) -> anyhow::Result<()> {
+/// One round of the poll. `kept_session` spares the next round a login.
+async fn maintain_slots(
+    context: &Context,
+    kept_session: &mut Option<Session>,
+    reminder: &mut Reminder,
+) -> anyhow::Result<()> {
     let facts = context.server.facts.get();
-    let has_answered = facts.primary_started.or(facts.standby_started).is_some();
-    if !has_answered || facts.stopping || context.server.postmaster.current_state().pid().is_none() {
+    let accepts_connections = facts.primary_started.or(facts.standby_started).is_some();
+    if !accepts_connections || facts.stopping || context.server.postmaster.current_state().pid().is_none() {
         return Ok(());
     }
-    let session = match kept.take().filter(Session::is_reusable) {
+    let session = match kept_session.take().filter(Session::is_reusable) {
         Some(session) => session,
         None => Session::open(&context.server.layout, SQL_TIMEOUT).await?,
     };
-    let session = &*kept.insert(session);
+    let session = &*kept_session.insert(session);
     if facts.primary_started.is_some() {
         walsenders::end_harmful(context, session).await?;
     }
     let found = survey_and_store(context, session).await?;
-    // The rules may end only after the names were stored without the last slot.
+    // The leader has just stored the slots' names, from which a later leader learns which slots it has lost.
+    // So the rules may end only after a survey without slots, or a dropped slot would count as lost.
     if super::is_enabled(context) || found.inventory.slots.is_empty() {
         check_whether_rules_apply(context).await?;
     }
     if found.is_standby {
-        keep_copies(context, session, &found, reminder).await
+        maintain_standby_copies(context, session, &found, reminder).await
     } else if facts.gate == Gate::Open && found.inventory.can_fail_over {
-        offer_slots(context, session, &found.inventory, reminder).await
+        hasten_standby_copies(context, session, &found.inventory, reminder).await?;
+        enable_failover(context, session, &found.inventory).await
     } else {
         Ok(())
     }
 }
 
-async fn offer_slots(
+/// On the leader, logs the running transactions while a member that could be elected lacks a ready copy. A new copy
+/// gets ready only once the slot's consumer has passed such a WAL record.
+async fn hasten_standby_copies(
     context: &Context,
     session: &Session,
     inventory: &SlotInventory,
     reminder: &mut Reminder,
 ) -> anyhow::Result<()> {
     let (heard, settings) = (context.channel.heard(), context.settings()?);
-    let is_lacked = |slot: &String| {
+    let lacks_copy = |slot: &String| {
         let mut electable =
             heard.iter().filter(|(name, _)| settings.member(&name.0).is_some_and(|it| it.electable));
         electable.any(|(_, peer)| !peer.announcement.ready_slots.contains(slot))
     };
-    if reminder
-        .is_due(inventory.valid().map(|slot| slot.name.clone()).filter(is_lacked).collect(), clock::now())
-    {
+    let uncopied = inventory.valid().map(|slot| slot.name.clone()).filter(lacks_copy).collect();
+    if reminder.is_due(uncopied, clock::now()) {
         log_snapshot(session).await?;
     }
+    Ok(())
+}
+
+/// On the leader, sets `failover` on every slot, because standbys copy no others. One slot's error does not hold
+/// up the rest.
+async fn enable_failover(
+    context: &Context,
+    session: &Session,
+    inventory: &SlotInventory,
+) -> anyhow::Result<()> {
     let mut outcome = Ok(());
     for slot in inventory.valid().filter(|slot| !slot.is_failover) {
         match make_failover_slot(&context.server.layout, session, &slot.name, SQL_TIMEOUT).await {
@@ -116,12 +143,15 @@ async fn offer_slots(
     outcome
 }
 
-async fn keep_copies(
+/// On a standby, removes what hinders PostgreSQL's slot sync worker, notes whether it works, and wakes it.
+async fn maintain_standby_copies(
     context: &Context,
     session: &Session,
     found: &SlotSurvey,
     reminder: &mut Reminder,
 ) -> anyhow::Result<()> {
+    // A slot that was made on this server would make the worker fail. But a former leader keeps its slots while
+    // it may lead again, which is until its successor has committed its epoch. A passive member never leads.
     if context.config.is_passive() || follows_committed_leader(context) {
         for slot in &found.unsynced {
             tracing::info!(slot, "dropping a slot that is no copy of the leader's");
@@ -129,12 +159,16 @@ async fn keep_copies(
         }
     }
     let ready: BTreeSet<String> = found.inventory.ready().map(|slot| slot.name.clone()).collect();
+    // The worker exits at the first slot that it cannot copy, and the copies then go stale although they look
+    // ready. That counts only while this standby streams, because no worker can copy without a primary.
     let is_failing = !ready.is_empty() && !is_worker_copying(session).await?;
     context.server.facts.update(|facts| {
         let since = facts.slots_uncopied_since.unwrap_or_else(clock::now);
         facts.slots_uncopied_since = (is_failing && facts.is_streaming).then_some(since);
     });
-    if reminder.is_due(&ready ^ &found.stored.slots, clock::now()) {
+    // The worker sleeps for up to 30 seconds, so wake it if the leader has made or dropped a slot.
+    let missing_or_dropped = &ready ^ &found.stored.slots;
+    if reminder.is_due(missing_or_dropped, clock::now()) {
         wake_worker(session).await?;
     }
     Ok(())
@@ -148,22 +182,24 @@ fn follows_committed_leader(context: &Context) -> bool {
         .is_some_and(|(record, upstream)| facts.is_streaming && ha::drops_own_slots(record, &upstream))
 }
 
-/// Paces a step that helps standbys to get slots: often while the slots are new, and then more rarely.
+/// Says when to prod PostgreSQL again about slots whose copies are awaited: often at first, and then more rarely.
 #[derive(Default)]
 struct Reminder {
     slots: BTreeSet<String>,
+    /// When `slots` last changed.
     since: Instant,
     due: Instant,
 }
 
 impl Reminder {
+    /// `slots` are those that are awaited now. A true answer starts the next pause.
     fn is_due(&mut self, slots: BTreeSet<String>, now: Instant) -> bool {
         if slots != self.slots {
             *self = Self { slots, since: now, due: now };
         }
         let is_due = !self.slots.is_empty() && now >= self.due;
         if is_due {
-            self.due = now.after((now.since(self.since) / 4).min(MAX_REMINDER_PAUSE));
+            self.due = now.after((now.since(self.since) / REMINDER_PAUSE_DIVISOR).min(MAX_REMINDER_PAUSE));
         }
         is_due
     }
