@@ -66,3 +66,59 @@ impl EventRecorder {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use k8s_openapi::api::core::v1::Pod;
+    use serde_json::json;
+
+    use super::*;
+    use crate::mock::{MockResponse, RequestLog, mock_calls};
+
+    fn recorder() -> (EventRecorder, RequestLog) {
+        let (calls, log) = mock_calls(|request| MockResponse::Json(200, request.body.clone()));
+        (EventRecorder::new(calls, "operator", "test"), log)
+    }
+
+    async fn warn(events: &EventRecorder, pod: &str, reason: &str, note: &str) {
+        let pod = json!({"metadata": {"name": pod, "namespace": "shop", "uid": pod}});
+        let pod: Pod = serde_json::from_value(pod).unwrap();
+        events.publish(&pod, Severity::Warning, reason, "Reconcile", note).await;
+    }
+
+    /// The method and the note of each request.
+    fn sent(log: &RequestLog) -> Vec<String> {
+        let requests = log.lock().unwrap();
+        requests.iter().map(|it| format!("{} {}", it.method, it.body["note"].as_str().unwrap())).collect()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn each_note_gets_an_event_and_only_repeats_are_merged() {
+        let (events, log) = recorder();
+        for note in ["pg-2 is replaced", "pg-1 is replaced", "pg-2 is replaced"] {
+            warn(&events, "a", "Replaced", note).await;
+        }
+        assert_eq!(sent(&log), ["POST pg-2 is replaced", "POST pg-1 is replaced", "PATCH pg-2 is replaced"]);
+        assert_eq!(log.lock().unwrap()[2].body["series"]["count"], 2);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_note_that_keeps_changing_is_limited_and_hides_no_other_event() {
+        let (events, log) = recorder();
+        for left in 0..100 {
+            warn(&events, "a", "Full", &format!("{left} left")).await;
+        }
+        assert_eq!(sent(&log).len(), 20);
+        warn(&events, "a", "Full", "0 left").await;
+        warn(&events, "a", "Slow", "another reason").await;
+        warn(&events, "b", "Full", "another object").await;
+        tokio::time::advance(Duration::from_mins(6)).await;
+        warn(&events, "a", "Full", "later").await;
+        assert_eq!(
+            sent(&log)[20..],
+            ["PATCH 0 left", "POST another reason", "POST another object", "POST later"]
+        );
+    }
+}
