@@ -1,14 +1,25 @@
 //! Sends Kubernetes Events.
 //!
 //! If an Event cannot be sent, the error is only logged, so that it does not fail the caller's work.
-//! kube's `Recorder` merges an object's Events that have the same reason and action, and keeps the *first*
-//! message (`note`). So a note must not contain numbers that change. Put those in conditions and logs.
+//!
+//! kube's `Recorder` merges an object's Events that have the same reason and action into a series, which keeps
+//! the *first* message (`note`). So each note gets a `Recorder` of its own, and only true repeats are merged.
+
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use crate::call::{Calls, bounded};
 use kube::{
     Resource,
     runtime::events::{Event, EventType, Recorder, Reporter},
 };
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+/// A note is forgotten if it is not repeated for this long. kube's `Recorder` ends a series after the same time.
+const FORGOTTEN_AFTER: Duration = Duration::from_mins(6);
+/// How many notes one object and reason may have until some are forgotten. Further notes are only logged, so
+/// that a note whose numbers keep changing cannot flood the API server.
+const MAX_NOTES: usize = 20;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
@@ -18,9 +29,15 @@ pub enum Severity {
 
 #[derive(Clone)]
 pub struct EventRecorder {
-    recorder: Recorder,
+    reporter: Reporter,
     calls: Calls,
+    recent: Arc<Mutex<HashMap<Topic, RecentNotes>>>,
 }
+
+/// An object's UID and a reason.
+type Topic = (Option<String>, String);
+/// For each note, its recorder and when it was last used.
+type RecentNotes = HashMap<String, (Recorder, Instant)>;
 
 impl std::fmt::Debug for EventRecorder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
@@ -32,7 +49,7 @@ impl EventRecorder {
     /// `controller` is the program, such as `matriarch-operator`, and `instance` its pod.
     pub fn new(calls: Calls, controller: &str, instance: &str) -> Self {
         let reporter = Reporter { controller: controller.into(), instance: Some(instance.into()) };
-        Self { recorder: Recorder::new(calls.client().clone(), reporter), calls }
+        Self { reporter, calls, recent: Arc::default() }
     }
 
     /// Sends an Event about the object `on`. `reason` and `action` are constants in PascalCase. The note is
@@ -48,29 +65,54 @@ impl EventRecorder {
         K: Resource<DynamicType = ()>,
     {
         let reason: &str = reason.into();
+        let (reference, note) = (on.object_ref(&()), text::first_bytes(note, 1024));
+        let Some(recorder) = self.recorder_for((reference.uid.clone(), reason.to_owned()), note) else {
+            let (namespace, object) = (reference.namespace, reference.name);
+            tracing::warn!(
+                namespace,
+                object,
+                reason,
+                note,
+                "an Event is not sent, because too many have its reason"
+            );
+            return;
+        };
         let event = Event {
             type_: match severity {
                 Severity::Normal => EventType::Normal,
                 Severity::Warning => EventType::Warning,
             },
             reason: text::first_bytes(reason, 128).to_owned(),
-            note: (!note.is_empty()).then(|| text::first_bytes(note, 1024).to_owned()),
+            note: (!note.is_empty()).then(|| note.to_owned()),
             action: text::first_bytes(action, 128).to_owned(),
             secondary: None,
         };
-        let reference = on.object_ref(&());
-        let published =
-            bounded("publish event", self.calls.bound(), self.recorder.publish(&event, &reference));
+        let published = bounded("publish event", self.calls.bound(), recorder.publish(&event, &reference));
         if let Err(error) = published.await {
             tracing::warn!(reason, error = %error.message(), "cannot send an Event");
         }
+    }
+
+    /// Returns `None` if the note is new and the topic has [`MAX_NOTES`] already.
+    fn recorder_for(&self, topic: Topic, note: &str) -> Option<Recorder> {
+        let (mut recent, now) = (self.recent.lock(), Instant::now());
+        recent.retain(|_, notes| {
+            notes.retain(|_, (_, used)| now.duration_since(*used) < FORGOTTEN_AFTER);
+            !notes.is_empty()
+        });
+        let notes = recent.entry(topic).or_default();
+        let recorder = match notes.get(note) {
+            Some((recorder, _)) => recorder.clone(),
+            None if notes.len() >= MAX_NOTES => return None,
+            None => Recorder::new(self.calls.client().clone(), self.reporter.clone()),
+        };
+        notes.insert(note.to_owned(), (recorder.clone(), now));
+        Some(recorder)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use k8s_openapi::api::core::v1::Pod;
     use serde_json::json;
 
@@ -120,5 +162,6 @@ mod tests {
             sent(&log)[20..],
             ["PATCH 0 left", "POST another reason", "POST another object", "POST later"]
         );
+        assert_eq!(events.recent.lock().values().map(HashMap::len).collect::<Vec<_>>(), [1]);
     }
 }
