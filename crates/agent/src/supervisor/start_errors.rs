@@ -90,6 +90,10 @@ mod tests {
 
     const MISSING: &str =
         r#"pg|1.000|7|2|postmaster|58P01|FATAL:  could not access file "not_there": No such file"#;
+    const READY: &str =
+        "pg|1.000|7|3|postmaster|00000|LOG:  database system is ready to accept read-only connections";
+    const KILLED: &str =
+        "pg|1.000|7|4|postmaster|00000|LOG:  startup process (PID 8) was terminated by signal 6: Aborted";
 
     #[test]
     fn a_server_that_does_not_start_says_why() {
@@ -104,11 +108,34 @@ mod tests {
     }
 
     #[test]
-    fn errors_of_clients_and_of_a_started_server_are_not_kept() {
-        let ready =
-            "pg|1.000|7|3|postmaster|00000|LOG:  database system is ready to accept read-only connections";
-        assert_eq!(errors_after(&[MISSING, ready, MISSING]), "");
-        let client = "pg|1.000|9|1|client backend|23505|ERROR:  duplicate key value";
-        assert_eq!(errors_after(&[client]), "");
+    fn a_server_that_fails_after_it_has_accepted_connections_says_why() {
+        let replay = "pg|1.000|8|1|startup|XX000|PANIC:  WAL contains references to invalid pages";
+        // Replay goes on while the postmaster announces that it is ready, so either line may come first.
+        for lines in [[READY, replay, KILLED], [replay, READY, KILLED]] {
+            assert_eq!(errors_after(&lines), "WAL contains references to invalid pages");
+        }
+        let checkpoint = "pg|1.000|9|1|checkpointer|53100|PANIC:  could not write to file";
+        assert_eq!(errors_after(&[checkpoint]), "could not write to file");
+        assert_eq!(errors_after(&[READY, checkpoint]), "could not write to file");
+    }
+
+    #[test]
+    fn a_startup_process_that_dies_silently_is_named() {
+        assert_eq!(errors_after(&[KILLED]), "startup process (PID 8) was terminated by signal 6: Aborted");
+    }
+
+    #[test]
+    fn errors_of_clients_and_those_that_a_server_survives_are_not_kept() {
+        let survived = "pg|1.000|7|2|postmaster|XX000|LOG:  could not bind IPv6 address";
+        assert_eq!(errors_after(&[survived, READY, survived, "printed by a library"]), "");
+        for line in [
+            "pg|1.000|9|1|client backend|23505|ERROR:  duplicate key value",
+            "pg|1.000|9|1|client backend|XX000|PANIC:  raised by a function",
+            "pg|1.000|9|1|walreceiver|08006|FATAL:  could not connect to the primary server",
+            "pg|1.000|7|4|postmaster|00000|DETAIL:  Failed process was running: SELECT 'secret'",
+        ] {
+            assert_eq!(errors_after(&[line, READY, line]), "");
+            assert_eq!(errors_after(&[line]), "");
+        }
     }
 }

@@ -102,6 +102,18 @@ fn postgres_has_the_containers_variables_and_none_of_the_agents() {
 }
 
 #[test]
+fn a_start_is_answered_even_if_the_server_exits_at_once() {
+    let pod = SupervisedPod::start(PodOptions {
+        scene: "busy",
+        program: Some("/bin/false"),
+        ..PodOptions::default()
+    });
+    pod.eventually("the answer", 30 * SECOND, |pod| pod.dir.join("answer").exists());
+    let answer = fs::read_to_string(pod.dir.join("answer")).unwrap();
+    assert!(answer.starts_with("Ok("), "{answer}");
+}
+
+#[test]
 fn a_kill_is_answered_even_without_processes() {
     let pod = SupervisedPod::with_scene("kill");
     pod.eventually("killed", 10 * SECOND, |pod| pod.dir.join("killed").exists());

@@ -64,6 +64,12 @@ async fn play(scene: &str) {
             postmaster.kill_all().await.unwrap();
             fs::write(dir.join("killed"), "").unwrap();
         }
+        "busy" => {
+            // While the only thread is blocked, the reports of the start and of the exit both arrive.
+            let block = async { std::thread::sleep(Duration::from_millis(300)) };
+            let (started, ()) = tokio::join!(postmaster.start(command()), block);
+            write_atomically(&dir.join("answer"), &format!("{started:?}"));
+        }
         "fence" if !dir.join("fence").exists() => {
             postmaster.start(command()).await.unwrap();
             fs::write(dir.join("started"), "").unwrap();

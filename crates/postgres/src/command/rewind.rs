@@ -181,17 +181,19 @@ pub async fn finish_recovery(
         }
     }
     prepare_primary_start(layout).await?;
-    let sample = |pid| Sample::of_program(pid, patience);
     // Without `standby.signal` and with an empty stdin, the server replays all WAL, writes a checkpoint and
     // exits.
-    PgProgram::new(binaries.program("postgres"))
+    let server = PgProgram::new(binaries.program("postgres"))
         .arg("--single")
         .option("-D", layout.data())
         .option("-c", KEEP_ALL_WAL)
-        .arg("template1")
-        .run_unless_stalled(sample, |line| tracing::debug!(line, "postgres --single"))
-        .await?;
-    Ok(())
+        .arg("template1");
+    Ok(run_single_user(&server, patience).await?)
+}
+
+async fn run_single_user(server: &PgProgram, patience: Duration) -> Result<(), ProgramError> {
+    let sample = |pid| Sample::of_program(pid, patience);
+    server.run_unless_stalled(sample, |line| tracing::debug!(line, "postgres --single")).await.map(drop)
 }
 
 /// Returns the position at which a rewound directory must begin its replay, if it lacks the WAL there. That
@@ -237,6 +239,15 @@ mod tests {
         );
         assert_eq!(parse_line("pg_rewind: no rewind required"), Some(Rewound::NotRequired));
         assert_eq!(parse_line("pg_rewind: Done!"), None);
+    }
+
+    #[tokio::test]
+    async fn a_failed_recovery_quotes_only_its_cause() {
+        let log = "echo 'pg|1.000|7|1|not initialized|00000|LOG:  redo in progress' >&2;\
+            echo 'pg|1.000|7|2|not initialized|XX000|FATAL:  invalid page' >&2; exit 1";
+        let server = PgProgram::new("/bin/sh").option("-c", log);
+        let error = run_single_user(&server, Duration::from_secs(60)).await.unwrap_err();
+        assert_eq!(error.to_string(), "sh failed (exit status: 1): invalid page");
     }
 
     #[tokio::test]

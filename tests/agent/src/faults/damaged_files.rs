@@ -17,6 +17,8 @@ pub(crate) fn trials() -> Vec<Trial> {
         on_new_cluster("damaged-standby-ends", standby_ends),
         on_new_cluster("damaged-leader-ends", leader_ends).with_kind("long"),
         on_new_cluster("damaged-wal-is-named", missing_wal_is_named).with_kind("long"),
+        on_new_cluster("damaged-wal-is-named-after-a-stop", missing_wal_is_named_after_a_stop)
+            .with_kind("long"),
     ]
 }
 
@@ -37,9 +39,23 @@ async fn leader_ends(cluster: &TestCluster) -> Result<()> {
 
 /// The server resets the agent's connection as it exits. The status must have the server's reason instead.
 async fn missing_wal_is_named(cluster: &TestCluster) -> Result<()> {
+    cluster.start_first().await?;
+    expect_problem_without_wal(
+        cluster,
+        "PostgreSQL does not start: could not locate a valid checkpoint record",
+    )
+    .await
+}
+
+/// After a clean stop, the agent reads the WAL itself and never starts the server, so there is nothing to quote.
+async fn missing_wal_is_named_after_a_stop(cluster: &TestCluster) -> Result<()> {
+    cluster.start_first().await?;
+    expect_end_on_sigterm(cluster.member("pg-0")).await?;
+    expect_problem_without_wal(cluster, "files in pg_wal are missing or damaged").await
+}
+
+async fn expect_problem_without_wal(cluster: &TestCluster, expected: &str) -> Result<()> {
     let member = cluster.member("pg-0");
-    member.start();
-    cluster.wait_for_roles("the leader", "pg-0", None).await?;
     member.kill();
     for entry in fs::read_dir(member.layout.data().join("pg_wal"))? {
         let path = entry?.path();
@@ -48,9 +64,11 @@ async fn missing_wal_is_named(cluster: &TestCluster) -> Result<()> {
         }
     }
     member.start();
-    until("PostgreSQL's reason in the status", || {
-        let status = cluster.status().to_string();
-        status.contains("checkpoint record").then_some(()).ok_or(status)
+    until("the cause in the member's problem", || {
+        let status = cluster.status();
+        let mut problems =
+            status["members"].as_array().into_iter().flatten().filter_map(|it| it["problem"].as_str());
+        problems.any(|it| it.contains(expected)).then_some(()).ok_or_else(|| status.to_string())
     })
     .await
 }
