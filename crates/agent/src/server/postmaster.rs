@@ -234,7 +234,7 @@ impl Postmaster {
         *self.inner.state.borrow()
     }
 
-    /// The startup errors of the postmaster that exited last. Empty if that postmaster accepted connections.
+    /// The errors that kept the last postmaster from starting, or that ended it. May be empty.
     pub fn start_errors(&self) -> String {
         self.inner.start_errors.borrow().clone()
     }

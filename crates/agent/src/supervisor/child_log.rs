@@ -92,7 +92,7 @@ impl ChildLog {
         self.collector.is_some() && self.start_errors.is_starting()
     }
 
-    /// The errors that the last postmaster logged. Empty if that postmaster ever accepted connections.
+    /// The errors that kept the last postmaster from starting, or that ended it.
     pub(super) fn start_errors(&self) -> String {
         self.start_errors.text()
     }

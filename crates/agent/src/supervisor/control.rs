@@ -160,7 +160,7 @@ pub enum ToAgent {
     Exited {
         pid: u32,
         exit: Exit,
-        /// The errors that the postmaster logged, if it never accepted connections. Otherwise empty.
+        /// The errors that kept the postmaster from starting, or that ended it. May be empty.
         #[serde(default)]
         start_errors: String,
     },

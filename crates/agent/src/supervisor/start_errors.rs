@@ -1,8 +1,10 @@
-//! The errors that PostgreSQL logs when it does not start.
+//! The errors that PostgreSQL logs when it does not start, or does not stay up.
 //!
-//! If a server exits before it accepts connections, only its log shows why. So the supervisor sends the
-//! logged errors to the agent. These errors contain no client input, because this module ignores client
-//! backends, and ignores everything once the server accepts connections.
+//! If a server exits, only its log shows why. So the supervisor sends the logged errors to the agent. These
+//! errors contain no client input, because this module ignores every process that runs statements.
+//!
+//! Once the server accepts connections, only the errors that end it are kept. They still matter, because a
+//! standby accepts connections before it has replayed all its WAL.
 
 use std::collections::VecDeque;
 
@@ -11,7 +13,10 @@ use postgres::server::log_line::LogLine;
 /// Only the last lines are kept, because they name the cause of the failure.
 const MAX_LINES: usize = 6;
 const MAX_LINE_CHARS: usize = 300;
-const STARTUP_BACKENDS: [&str; 2] = ["postmaster", "startup"];
+/// A `FATAL` error in one of these processes ends the whole server.
+const VITAL_BACKENDS: [&str; 4] = ["postmaster", "startup", "checkpointer", "walwriter"];
+/// The prefix of the postmaster's message about a failed startup process. After a signal, no other message exists.
+const STARTUP_FAILED_MESSAGE: &str = "startup process (PID ";
 /// The prefix of the message that a primary or standby logs when it begins to accept connections.
 const READY_MESSAGE: &str = "database system is ready to accept";
 /// The SQLSTATE of messages that are not errors.
@@ -21,36 +26,46 @@ const SUCCESS: &str = "00000";
 pub(super) struct StartErrors {
     lines: VecDeque<String>,
     starting: bool,
+    /// Whether an error has been logged that ends the server.
+    has_failed: bool,
 }
 
 impl StartErrors {
     /// Call this before a postmaster starts.
     pub(super) fn begin(&mut self) {
-        *self = Self { lines: VecDeque::new(), starting: true };
+        *self = Self { starting: true, ..Self::default() };
     }
 
     pub(super) fn observe(&mut self, line: &LogLine<'_>) {
-        if !self.starting {
-            return;
-        }
         match line {
             LogLine::Message { backend, sqlstate, severity, text, .. } => {
                 self.observe_message(backend, sqlstate, severity, text);
             }
             // Lines without our `log_line_prefix` come from the dynamic linker, or from PostgreSQL before it
             // has read its configuration.
-            LogLine::Other(text) => self.keep(postgres::server::log_line::without_prefix(text)),
-            LogLine::Continuation(_) => {}
+            LogLine::Other(text) if self.starting => {
+                self.keep(postgres::server::log_line::without_prefix(text))
+            }
+            LogLine::Other(_) | LogLine::Continuation(_) => {}
         }
     }
 
     pub(super) fn observe_message(&mut self, backend: &str, sqlstate: &str, severity: &str, text: &str) {
-        if !self.starting || !STARTUP_BACKENDS.contains(&backend) {
+        if !VITAL_BACKENDS.contains(&backend) {
             return;
         }
         if text.starts_with(READY_MESSAGE) {
-            *self = Self::default();
-        } else if sqlstate != SUCCESS && severity != "WARNING" {
+            self.starting = false;
+            // A standby's replay may fail even before the postmaster logs this message.
+            if !self.has_failed {
+                self.lines.clear();
+            }
+        } else if matches!(severity, "FATAL" | "PANIC")
+            || (!self.has_failed && text.starts_with(STARTUP_FAILED_MESSAGE))
+        {
+            self.has_failed = true;
+            self.keep(text);
+        } else if self.starting && sqlstate != SUCCESS && severity != "WARNING" {
             self.keep(text);
         }
     }
@@ -59,7 +74,6 @@ impl StartErrors {
         self.starting
     }
 
-    /// The kept lines, or an empty string once the server has accepted connections.
     pub(super) fn text(&self) -> String {
         self.lines.iter().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
