@@ -66,6 +66,8 @@ struct PostmasterLink {
     boot: Boot,
     to_supervisor: supervisor_link::SupervisorSender,
     state: watch::Receiver<PostmasterState>,
+    /// The PID of the last postmaster. `state` may skip `Running` if the postmaster exits at once.
+    started: watch::Receiver<u32>,
     private: watch::Sender<PrivateState>,
     start_errors: watch::Receiver<String>,
     refused: watch::Receiver<String>,
@@ -100,6 +102,7 @@ impl Postmaster {
         };
         let senders = supervisor_link::StateSenders {
             state: watch::Sender::new(state),
+            started: watch::Sender::default(),
             private: watch::Sender::new(PrivateState::Stopped),
             start_errors: watch::Sender::default(),
             refused: watch::Sender::default(),
@@ -112,6 +115,7 @@ impl Postmaster {
             boot,
             to_supervisor: link.sender(),
             state: senders.state.subscribe(),
+            started: senders.started.subscribe(),
             private: senders.private.clone(),
             start_errors: senders.start_errors.subscribe(),
             refused: senders.refused.subscribe(),
@@ -137,8 +141,8 @@ impl Postmaster {
         let _one_at_a_time = self.inner.starting.lock().await;
         let mut refused = self.inner.refused.clone();
         refused.mark_unchanged();
-        let mut state = self.watch_state();
-        state.mark_unchanged();
+        let mut started = self.inner.started.clone();
+        started.mark_unchanged();
         if !self.current_state().is_gone() {
             return Err(PostmasterError::Refused { why: "PostgreSQL is still running".to_owned() });
         }
@@ -150,9 +154,9 @@ impl Postmaster {
                     let why = refused.borrow().clone();
                     Err(PostmasterError::Refused { why })
                 }
-                running = state.wait_for(|state| state.pid().is_some()) => {
-                    let state = *running.map_err(|_| PostmasterError::SupervisorGone)?;
-                    state.pid().ok_or(PostmasterError::SupervisorGone)
+                changed = started.changed() => {
+                    changed.map_err(|_| PostmasterError::SupervisorGone)?;
+                    Ok(*started.borrow())
                 }
             }
         };

@@ -34,6 +34,7 @@ pub enum LinkError {
 /// The channels that pass the supervisor's reports on to the other tasks of the agent.
 pub(super) struct StateSenders {
     pub(super) state: watch::Sender<PostmasterState>,
+    pub(super) started: watch::Sender<u32>,
     pub(super) private: watch::Sender<PrivateState>,
     pub(super) start_errors: watch::Sender<String>,
     pub(super) refused: watch::Sender<String>,
@@ -150,7 +151,10 @@ impl StateSenders {
         match message {
             ToAgent::Hello { .. } => tracing::error!("the supervisor sent its first message twice"),
             ToAgent::LockHeld => drop(self.lock.send_replace(true)),
-            ToAgent::Started { pid } => drop(self.state.send_replace(PostmasterState::Running { pid })),
+            ToAgent::Started { pid } => {
+                self.state.send_replace(PostmasterState::Running { pid });
+                self.started.send_replace(pid);
+            }
             ToAgent::Refused { why } => drop(self.refused.send_replace(why)),
             ToAgent::Exited { exit, start_errors, .. } => {
                 self.start_errors.send_replace(start_errors);
