@@ -22,6 +22,7 @@ use crate::files::durable_file::{DurableFile, DurableFileError};
 use crate::files::layout::Layout;
 use crate::files::volume::is_own_file_system;
 use crate::files::{off_thread, tablespaces};
+use crate::server::log_line::{self, LogLine};
 use crate::server::rejecting_standby::end_after;
 use crate::settings::SUPERUSER;
 use crate::settings::conninfo::{ConnectionPurpose, UpstreamServer};
@@ -191,9 +192,22 @@ pub async fn finish_recovery(
     Ok(run_single_user(&server, patience).await?)
 }
 
+/// The error quotes only the server's `FATAL` or `PANIC` message, if there is one. That message comes last, so
+/// the status would cut it off a longer log.
 async fn run_single_user(server: &PgProgram, patience: Duration) -> Result<(), ProgramError> {
     let sample = |pid| Sample::of_program(pid, patience);
-    server.run_unless_stalled(sample, |line| tracing::debug!(line, "postgres --single")).await.map(drop)
+    let mut cause = None;
+    let observe = |line: &str| {
+        tracing::debug!(line, "postgres --single");
+        if let LogLine::Message { severity: "FATAL" | "PANIC", text, .. } = log_line::parse(line) {
+            cause.get_or_insert_with(|| text.to_owned());
+        }
+    };
+    let mut ran = server.run_unless_stalled(sample, observe).await;
+    if let (Err(ProgramError::Failed { stderr, .. }), Some(cause)) = (&mut ran, cause) {
+        *stderr = cause;
+    }
+    ran.map(drop)
 }
 
 /// Returns the position at which a rewound directory must begin its replay, if it lacks the WAL there. That

@@ -31,7 +31,10 @@ pub enum WalReadError {
     Run(#[from] ProgramError),
     #[error("cannot list the WAL files")]
     Files(#[source] std::io::Error),
-    #[error("there is no shutdown checkpoint at {at}")]
+    #[error(
+        "there is no shutdown checkpoint at {at}, so files in pg_wal are missing or damaged; put them back, \
+         replace this member, or restore a backup"
+    )]
     NoShutdownCheckpoint {
         /// The position of the latest checkpoint, according to the control file.
         at: Lsn,
