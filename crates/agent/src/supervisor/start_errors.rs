@@ -44,7 +44,7 @@ impl StartErrors {
             // Lines without our `log_line_prefix` come from the dynamic linker, or from PostgreSQL before it
             // has read its configuration.
             LogLine::Other(text) if self.starting => {
-                self.keep(postgres::server::log_line::without_prefix(text))
+                self.keep(postgres::server::log_line::without_prefix(text));
             }
             LogLine::Other(_) | LogLine::Continuation(_) => {}
         }
