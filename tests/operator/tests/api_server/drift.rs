@@ -7,13 +7,15 @@
 use std::time::{Duration, Instant};
 
 use api::names;
+use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::Event};
 use kube::ResourceExt as _;
-use kube::api::{DeleteParams, ListParams};
+use kube::api::{DeleteParams, ListParams, Patch, PatchParams};
 use serde_json::{Value, json};
 
+use crate::adoption::wait_for_warning;
 use crate::dump::{difference, dump};
 use crate::fake_agents::FakeAgents;
-use crate::fixtures::{minimal_spec, settled_cluster};
+use crate::fixtures::{minimal_spec, settled_cluster, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
 use crate::world::{self, OperatorWorld, ResourceKind};
@@ -133,6 +135,34 @@ async fn long_an_edited_object_is_repaired() {
         }
     }
     assert!(left.is_empty(), "not repaired:\n{}", left.join("\n"));
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn an_event_says_which_edit_of_a_stateful_set_was_undone() {
+    let (world, operator, _agents) = settled_cluster("undone", spec_with_instances(1), QUIET_MS).await;
+    // The next operator finds both edits at once.
+    operator.kill();
+    let sets = world.api::<StatefulSet>();
+    let params = PatchParams { field_manager: Some("a-tool".to_owned()), ..PatchParams::default() };
+    let containers = json!([{"name": "postgres", "image": "other:1"}]);
+    let image = json!({"spec": {"template": {"spec": {"containers": containers}}}});
+    sets.patch("pg", &params, &Patch::Strategic(image)).await.unwrap();
+    sets.patch_scale("pg", &params, &Patch::Merge(json!({"spec": {"replicas": 0}}))).await.unwrap();
+
+    let _operator = TestOperator::start(&world).await;
+    wait_for_warning(&world, "EditUndone").await;
+    let events = world.api::<Event>().list(&ListParams::default().fields("reason=EditUndone")).await.unwrap();
+    let [event] = &events.items[..] else { panic!("{events:#?}") };
+    assert_eq!(event.involved_object.kind.as_deref(), Some("PostgresCluster"));
+    let note = event.message.as_deref().unwrap();
+    for piece in [
+        "StatefulSet pg: spec.replicas (was 0, is now 1; Kubernetes records no field manager",
+        r#"[postgres].image (was "other:1", is now "registry.test/postgres:17.6"; field manager a-tool)"#,
+        "spec.image, spec.instances",
+    ] {
+        assert!(note.contains(piece), "{piece} is missing in: {note}");
+    }
 }
 
 #[tokio::test]
