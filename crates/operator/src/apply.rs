@@ -24,6 +24,7 @@ mod common_metadata;
 pub mod dry_run;
 mod duties;
 mod error;
+mod foreign_edit;
 mod hold;
 mod major_upgrade;
 mod members;
@@ -146,6 +147,8 @@ pub struct Changes {
     pub unconfirmed: Option<HeldMember>,
     /// The names of the Services from which a selector was removed.
     pub removed_selectors: Vec<String>,
+    /// A note for each StatefulSet or Deployment in which someone else's edit was undone.
+    pub undone_edits: Vec<String>,
     /// The members' claims that ask for another size now.
     pub resized_claims: Vec<(String, api::Size)>,
     /// The Secrets that were missing beside existing data, and have a new password or authority now.

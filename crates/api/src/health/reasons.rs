@@ -293,6 +293,8 @@ pub enum Reason {
     MemberReplaced,
     /// The application's Secret was a copy that led to another namespace, and is corrected now.
     SecretCopied,
+    /// The operator has undone someone else's edit of a StatefulSet or of the session proxies' Deployment.
+    EditUndone,
     /// A request waits until it can begin.
     RequestWaiting,
     /// A request is being carried out.

@@ -14,7 +14,7 @@ use kube::ResourceExt as _;
 use kubernetes::{Calls, FieldManager, Object};
 use parking_lot::Mutex;
 
-use super::error::ApplyError;
+use super::{Changes, error::ApplyError, foreign_edit};
 use crate::{
     ownership::{has_cluster_label, is_owned_by},
     validate::cluster::ValidatedCluster,
@@ -53,18 +53,37 @@ impl Applier {
 
     /// Adds `spec.commonMetadata`. Returns the API server's copy of the object.
     pub async fn apply<K: Object>(&self, cluster: &ValidatedCluster, object: &K) -> Result<K, ApplyError> {
+        self.write(cluster, object, None).await
+    }
+
+    /// Applies a StatefulSet or Deployment, and notes in `changes` if that undoes someone else's edit.
+    pub(super) async fn apply_workload<K: Object>(
+        &self,
+        cluster: &ValidatedCluster,
+        workload: &K,
+        changes: &mut Changes,
+    ) -> Result<(), ApplyError> {
+        self.write(cluster, workload, Some(&mut changes.undone_edits)).await.map(drop)
+    }
+
+    async fn write<K: Object>(
+        &self,
+        cluster: &ValidatedCluster,
+        object: &K,
+        undone_edits: Option<&mut Vec<String>>,
+    ) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
-        let there = self.get::<K>(cluster, &name).await?;
+        let there = self.get::<K>(cluster, &name).await?.map(Box::new);
         let mut object = Box::new(object.clone());
         cluster.spec.common_metadata.add_to(object.meta_mut());
         let object = object.as_ref();
         let content = hash_content(object);
         let key = (kind.clone(), cluster.namespace.clone(), name.clone());
-        if let Some(there) = there {
-            check_owner(cluster, &there)?;
-            let version = version_of(&there);
+        if let Some(there) = there.as_deref() {
+            check_owner(cluster, there)?;
+            let version = version_of(there);
             if self.last.lock().get(&key) == Some(&LastApply { content, version }) {
-                return Ok(there);
+                return Ok(there.clone());
             }
         } else if object.meta().resource_version.is_some() {
             // The caller read the object, but it is gone now. An apply would recreate it from stale data.
@@ -73,7 +92,11 @@ impl Applier {
         let applied = self.calls.apply(FieldManager::OPERATOR, object).await;
         let applied = applied.map_err(|source| ApplyError::object::<K>(&name, source))?;
         let version = version_of(&applied);
-        self.last.lock().insert(key, LastApply { content, version });
+        let previous = self.last.lock().insert(key, LastApply { content, version });
+        if let Some((notes, before)) = undone_edits.zip(there.as_deref()) {
+            let is_repeated = previous.is_some_and(|it| it.content == content);
+            notes.extend(foreign_edit::describe(&cluster.name, before, &applied, is_repeated));
+        }
         tracing::debug!(kind, name, "applied");
         Ok(applied)
     }

@@ -33,8 +33,9 @@ pub(super) async fn write_members(
         storage::set_retired(applier.calls(), claim, *is_retired).await?;
     }
     // The default pool comes last, because a cluster counts as started once that pool has replicas.
-    let mut written = pools::apply_and_remove(applier, cluster, objects, members, pool_error).await;
-    if storage::apply_stateful_set(applier, cluster, objects.stateful_set.as_ref(), stateful_set).await? {
+    let mut written = pools::apply_and_remove(applier, cluster, objects, members, changes, pool_error).await;
+    let existing = objects.stateful_set.as_ref();
+    if storage::apply_stateful_set(applier, cluster, existing, stateful_set, changes).await? {
         written.insert(PoolId::Default);
     }
     let pool = plan.delete.as_ref().and_then(|deletion| PoolId::of_pod(&cluster.name, &deletion.pod));

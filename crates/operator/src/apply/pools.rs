@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kubernetes::delete::Deletion;
 
-use super::{applier::Applier, error::ApplyError, proxy::delete_own, settings_patch, storage};
+use super::{Changes, applier::Applier, error::ApplyError, proxy::delete_own, settings_patch, storage};
 use crate::{
     build::{DesiredMembers, pools::DesiredPool},
     dereference::{ObservedCluster, objects::ObservedObjects, pool_id::PoolId},
@@ -20,11 +20,12 @@ pub(super) async fn apply_and_remove(
     cluster: &ValidatedCluster,
     observed: &ObservedObjects,
     members: &DesiredMembers,
+    changes: &mut Changes,
     error: &mut Option<ApplyError>,
 ) -> BTreeSet<PoolId> {
     let mut written = BTreeSet::new();
     for (id, pool) in &members.pools {
-        match apply_pool(applier, cluster, observed, id, pool).await {
+        match apply_pool(applier, cluster, observed, id, pool, changes).await {
             Ok(is_written) => written.extend(is_written.then(|| id.clone())),
             Err(failure) => _ = error.get_or_insert(failure),
         }
@@ -43,10 +44,11 @@ async fn apply_pool(
     observed: &ObservedObjects,
     id: &PoolId,
     DesiredPool { stateful_set, disruption_budget }: &DesiredPool,
+    changes: &mut Changes,
 ) -> Result<bool, ApplyError> {
     let existing = observed.stateful_set_of(id);
     // The StatefulSet comes first and goes last, because it tells the operator to look for the budget.
-    let is_written = storage::apply_stateful_set(applier, cluster, existing, stateful_set).await?;
+    let is_written = storage::apply_stateful_set(applier, cluster, existing, stateful_set, changes).await?;
     match disruption_budget {
         Some(budget) => _ = applier.apply(cluster, budget).await?,
         // Kubernetes evicts no pod that has two budgets.

@@ -58,7 +58,7 @@ pub(super) async fn apply_or_remove(
     let running = running.map(|it| (&it.metadata, &it.spec.template));
     let (metadata, template) = (&mut deployment.metadata, &mut deployment.spec.template);
     common_metadata::add_to_rolling_template(cluster, metadata, template, running);
-    applier.apply(cluster, deployment.as_ref()).await?;
+    applier.apply_workload(cluster, deployment.as_ref(), changes).await?;
     let announced = announce_secrets(calls, &there.pods, &observed.certificates.proxy).await;
     announced.map_err(ApplyError::failed_to("tell the session proxies of new certificates"))?;
     Ok(())

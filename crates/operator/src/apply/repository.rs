@@ -7,7 +7,7 @@ use k8s_openapi::api::{
 use kube::ResourceExt as _;
 use kubernetes::{Calls, delete::Deletion, pods::PodFacts};
 
-use super::{applier::Applier, common_metadata, error::ApplyError, storage};
+use super::{Changes, applier::Applier, common_metadata, error::ApplyError, storage};
 use crate::{
     build::{
         repository::{VolumeRepository, claim_template},
@@ -21,6 +21,7 @@ pub(super) async fn apply(
     applier: &Applier,
     cluster: &ValidatedCluster,
     repository: &VolumeRepository,
+    changes: &mut Changes,
 ) -> Result<(), ApplyError> {
     let VolumeRepository { certificate, service, stateful_set, claim, size, storage_class } = repository;
     // Apply the Service first, so that the StatefulSet never exists without it. When a repository is removed
@@ -67,7 +68,7 @@ pub(super) async fn apply(
     let mut new_claim = claim_template(capacity.max(*size), storage_class.clone());
     common.add_to(&mut new_claim.metadata);
     spec.volume_claim_templates = Some(vec![new_claim]);
-    storage::apply_stateful_set(applier, cluster, existing.as_ref(), &stateful_set).await?;
+    storage::apply_stateful_set(applier, cluster, existing.as_ref(), &stateful_set, changes).await?;
     let Some(claim) = claim.filter(is_bound) else { return patched };
     grow(calls, &claim, *size).await?;
     match claims::storage_class(&claim).zip(storage_class.as_ref()) {

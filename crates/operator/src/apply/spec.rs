@@ -223,7 +223,9 @@ impl SpecWriter<'_> {
         let policy = network_policy::apply_or_delete(applier, cluster, pods, &members.stateful_set, policy);
         duties.run(Duty::NetworkPolicy, policy).await;
         match &objects.repository {
-            Some(wanted) => duties.run(Duty::Repository, repository::apply(applier, cluster, wanted)).await,
+            Some(wanted) => {
+                duties.run(Duty::Repository, repository::apply(applier, cluster, wanted, changes)).await
+            }
             None => duties.record(Duty::Repository, Ok(())),
         };
         for (claim, size, source) in &objects.resized_claims {

@@ -4,7 +4,7 @@ use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::PersistentVolumeClaim};
 use kube::ResourceExt as _;
 use kubernetes::{Calls, delete::Deletion};
 
-use super::{applier::Applier, common_metadata, dry_run::check_image_volumes, error::ApplyError};
+use super::{Changes, applier::Applier, common_metadata, dry_run::check_image_volumes, error::ApplyError};
 use crate::{
     build::resize::SizeSource,
     dereference::claims,
@@ -21,6 +21,7 @@ pub(super) async fn apply_stateful_set(
     cluster: &ValidatedCluster,
     existing: Option<&StatefulSet>,
     wanted: &StatefulSet,
+    changes: &mut Changes,
 ) -> Result<bool, ApplyError> {
     let own = existing.filter(|set| is_owned_by(*set, Some(&cluster.uid)));
     if let Some(outdated) = own.filter(|own| claim_template_differs(own, wanted)) {
@@ -37,7 +38,7 @@ pub(super) async fn apply_stateful_set(
     if existing.is_none() {
         check_image_volumes(applier.calls(), wanted).await?;
     }
-    applier.apply(cluster, wanted).await.map(|_| true)
+    applier.apply_workload(cluster, wanted, changes).await.map(|()| true)
 }
 
 pub(super) async fn resize_claim(

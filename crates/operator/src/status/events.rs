@@ -47,6 +47,10 @@ pub(super) async fn send_events(
         );
         events.publish(cluster, Severity::Warning, Reason::SelectorTakenAway, "PutRight", &note).await;
     }
+    for note in &applied.changes.undone_edits {
+        tracing::warn!(cluster = %cluster.name_any(), note, "undid an edit");
+        events.publish(cluster, Severity::Warning, Reason::EditUndone, "PutRight", note).await;
+    }
     if !applied.changes.resized_claims.is_empty() {
         let each = applied.changes.resized_claims.iter().map(|(claim, size)| format!("{size} for {claim}"));
         let note = format!("the volume claims now ask for {}", each.collect::<Vec<_>>().join(", "));
