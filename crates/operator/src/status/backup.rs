@@ -1,90 +1,129 @@
 //! Computes the conditions `BackupHealthy` and `ArchiveGap` from the leader's report on each repository.
 
+use std::collections::BTreeMap;
+
 use api::backups::StoredBackup;
 use api::health::{Kind, Reason, WantedCondition};
 use api::major_upgrade::UpgradeStep;
-use api::{ArchiveGap, GapCause, PostgresCluster, RepositoryStatus};
+use api::{ArchiveGap, Backup, GapCause, PostgresCluster, Repository, RepositoryStatus};
 use kube::ResourceExt as _;
 
 use crate::dereference::ObservedCluster;
 
 pub(super) mod key;
 
-/// The directory that the last major upgrade has begun.
+/// The states of a repository, from the worst to the best.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum State {
+    Fails,
+    WalMissing,
+    Behind,
+    Damaged,
+    Unread,
+    Empty,
+    BackedUp,
+}
+
+impl State {
+    fn to_condition(self, message: String) -> WantedCondition {
+        let (status, reason) = match self {
+            Self::Fails => (Some(false), Reason::BackupFails),
+            Self::WalMissing => (Some(false), Reason::WalMissing),
+            Self::Behind => (Some(false), Reason::ArchiveBehind),
+            Self::Damaged => (Some(false), Reason::BackupDamaged),
+            Self::Unread => (None, Reason::Unknown),
+            Self::Empty => (Some(false), Reason::FirstBackup),
+            Self::BackedUp => (Some(true), Reason::BackedUp),
+        };
+        WantedCondition { type_: Kind::BackupHealthy, status, reason, message }
+    }
+}
+
+/// The directory in the repositories that the last major upgrade has begun.
 pub(super) fn upgraded_directory(observed: &ObservedCluster) -> Option<String> {
     let record = observed.objects.known_record()?;
     Some(record.backup_directory()).filter(|it| it.upgraded_to.is_some()).map(|it| it.to_string())
 }
 
-/// Whether that directory is known to lack a backup, even if no leader has read it yet.
-fn is_new(directory: &str, cluster: &PostgresCluster) -> bool {
-    cluster.status.as_ref().is_some_and(|status| {
-        status.backup.as_ref().is_some_and(|report| report.cluster_uid != directory)
-            || status.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting)
-            || cluster.condition(Kind::BackupHealthy).is_some_and(|it| it.reason == Reason::FirstBackup)
-    })
-}
-
-/// Returns no conditions for a cluster that makes no backups. `ArchiveGap` exists only while WAL is missing
-/// from an archive.
+/// `BackupHealthy` has the worst state of any repository, and names each repository in that state. `ArchiveGap`
+/// exists only while WAL is missing from an archive. A cluster that makes no backups has neither.
 pub(super) fn conditions(
     cluster: &PostgresCluster,
     upgraded_directory: Option<&str>,
 ) -> Vec<WantedCondition> {
-    let Some(backup) = cluster.spec.backup.as_ref().filter(|backup| backup.is_written()) else {
-        return Vec::new();
-    };
-    let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
-    let status = status.filter(|report| upgraded_directory.is_none_or(|it| report.cluster_uid == it));
-    let is_new = upgraded_directory.is_some_and(|directory| is_new(directory, cluster));
-    let no_backup = if upgraded_directory.is_some() { NONE_SINCE_UPGRADE } else { "there is no backup yet" };
+    // A report on the directory from before a major upgrade says nothing about the present backups.
+    let reports = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let reports = reports.filter(|reports| upgraded_directory.is_none_or(|it| reports.cluster_uid == it));
     let unreported = RepositoryStatus::default();
-    // Calls `find` on each repository's report, and joins the results, if any, into one message.
-    let collect = |find: &dyn Fn(&RepositoryStatus) -> Option<String>| {
-        let findings = backup.written().filter_map(|repository| {
-            let report = status.and_then(|status| status.repository(&repository.name));
-            let warning = repository.volume.as_ref().map(|volume| {
-                format!(
-                    " (a volume of the pod {}-0, whose backups are lost with its disk)",
-                    volume.server(&cluster.name_any())
-                )
-            });
-            let finding = find(report.unwrap_or(&unreported))?;
-            Some(format!("repository {}{}: {finding}", repository.name, warning.unwrap_or_default()))
-        });
-        findings.reduce(|all, next| format!("{all}; {next}"))
-    };
-    let gaps = collect(&|it| it.gap.as_ref().map(explain_gap));
-    let unhealthy = |reason, message| WantedCondition::new(Kind::BackupHealthy, false, reason, message);
-    let unarchived = |report: &RepositoryStatus| {
-        cluster.current_stop().filter(|stop| stop.unarchived_in.contains(&report.name))?;
-        Some(
-            report.problem.as_ref().map_or_else(|| UNARCHIVED.to_owned(), |it| format!("{UNARCHIVED}: {it}")),
-        )
-    };
-    let healthy = if let Some(problems) = collect(&|it| unarchived(it).or_else(|| it.problem.clone())) {
-        unhealthy(Reason::BackupFails, problems)
-    } else if let Some(gaps) = gaps.clone() {
-        unhealthy(Reason::WalMissing, gaps)
-    } else if let Some(behind) = collect(&|it| it.behind.then(|| BEHIND.to_owned())) {
-        unhealthy(Reason::ArchiveBehind, behind)
-    } else if let Some(damage) = collect(&|it| explain_damage(it.backups.as_ref()?)) {
-        unhealthy(Reason::BackupDamaged, damage)
-    } else if let Some(unread) = collect(&|it| (it.backups.is_none() && !is_new).then(|| UNREAD.to_owned())) {
-        WantedCondition::unknown(Kind::BackupHealthy, Reason::Unknown, unread)
-    } else if let Some(empty) = collect(&|it| it.last_backup.is_none().then(|| no_backup.to_owned())) {
-        unhealthy(Reason::FirstBackup, empty)
-    } else {
-        let last = collect(&|it| {
-            Some(format!(
-                "the last backup ended at {}, and WAL is archived",
-                it.last_backup.as_ref()?.finished_at.0
-            ))
-        });
-        WantedCondition::new(Kind::BackupHealthy, true, Reason::BackedUp, last.unwrap_or_default())
-    };
-    let gap = gaps.map(|gaps| WantedCondition::new(Kind::ArchiveGap, true, Reason::WalMissing, gaps));
-    std::iter::once(healthy).chain(gap).collect()
+
+    let mut messages_by_state = BTreeMap::<State, Vec<String>>::new();
+    let mut gaps = Vec::new();
+    for repository in cluster.spec.backup.iter().flat_map(Backup::written) {
+        let report = reports.and_then(|all| all.repository(&repository.name)).unwrap_or(&unreported);
+        let name = describe_repository(repository, cluster);
+        let (state, explanation) = judge(report, cluster, upgraded_directory);
+        messages_by_state.entry(state).or_default().push(format!("{name}: {explanation}"));
+        if let Some(gap) = &report.gap {
+            gaps.push(format!("{name}: {}", explain_gap(gap)));
+        }
+    }
+
+    let Some((worst, messages)) = messages_by_state.pop_first() else { return Vec::new() };
+    let mut conditions = vec![worst.to_condition(messages.join("; "))];
+    if !gaps.is_empty() {
+        conditions.push(WantedCondition::new(Kind::ArchiveGap, true, Reason::WalMissing, gaps.join("; ")));
+    }
+    conditions
+}
+
+/// Returns the worst state that applies to one repository, and its explanation.
+fn judge(
+    report: &RepositoryStatus,
+    cluster: &PostgresCluster,
+    upgraded_directory: Option<&str>,
+) -> (State, String) {
+    if cluster.current_stop().is_some_and(|stop| stop.unarchived_in.contains(&report.name)) {
+        let cause = report.problem.as_ref().map_or_default(|problem| format!(": {problem}"));
+        return (State::Fails, format!("{UNARCHIVED}{cause}"));
+    }
+    if let Some(problem) = &report.problem {
+        return (State::Fails, problem.clone());
+    }
+    if let Some(gap) = &report.gap {
+        return (State::WalMissing, explain_gap(gap));
+    }
+    if report.behind {
+        return (State::Behind, BEHIND.to_owned());
+    }
+    if let Some(damage) = report.backups.as_deref().and_then(explain_damage) {
+        return (State::Damaged, damage);
+    }
+    if report.backups.is_none() && !upgraded_directory.is_some_and(|it| is_known_to_be_empty(it, cluster)) {
+        return (State::Unread, UNREAD.to_owned());
+    }
+    match (&report.last_backup, upgraded_directory) {
+        (None, None) => (State::Empty, "there is no backup yet".to_owned()),
+        (None, Some(_)) => (State::Empty, NONE_SINCE_UPGRADE.to_owned()),
+        (Some(last), _) => {
+            (State::BackedUp, format!("the last backup ended at {}, and WAL is archived", last.finished_at.0))
+        }
+    }
+}
+
+/// The directory of a major upgrade begins without a backup, so the operator need not wait for a leader to read it.
+fn is_known_to_be_empty(directory: &str, cluster: &PostgresCluster) -> bool {
+    let Some(status) = &cluster.status else { return false };
+    let is_report_older = status.backup.as_ref().is_some_and(|report| report.cluster_uid != directory);
+    let is_starting = status.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting);
+    let was_empty = cluster.condition(Kind::BackupHealthy).is_some_and(|it| it.reason == Reason::FirstBackup);
+    is_report_older || is_starting || was_empty
+}
+
+fn describe_repository(repository: &Repository, cluster: &PostgresCluster) -> String {
+    let name = &repository.name;
+    let Some(volume) = &repository.volume else { return format!("repository {name}") };
+    let server = volume.server(&cluster.name_any());
+    format!("repository {name} (a volume of the pod {server}-0, whose backups are lost with its disk)")
 }
 
 const BEHIND: &str = "WAL is archived more slowly than it is written, so the last minutes cannot be restored, and \
