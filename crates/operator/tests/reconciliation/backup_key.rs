@@ -69,7 +69,8 @@ fn the_key_of_an_earlier_release_goes_on_with_a_warning() {
         assert_eq!(refusal(&backup(&[BUCKET]), &objects), None);
         for (repository, warns) in [(BUCKET.to_owned(), true), (named(BUCKET), false)] {
             let status = status_of(&with_spec(&backup(&[&repository])), &objects);
-            let message = assert_condition(&status, "SpecValid", "True", "Accepted");
+            let reason = if warns { "AcceptedWithWarnings" } else { "Accepted" };
+            let message = assert_condition(&status, "SpecValid", "True", reason);
             assert_eq!(message.contains("write encryptionSecret: pg-backup-key"), warns, "{message}");
         }
     }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::common::{accepted, led_by_pg_0, member_pod, nothing, parse, plain_settings, record, with_spec};
 use crate::status::{assert_condition, healthy, status_of, write_route};
+use crate::warnings::BACKUP;
 
 fn reporting(status: Value) -> PostgresCluster {
     PostgresCluster { status: parse(status), ..with_spec("") }
@@ -88,8 +89,9 @@ fn continue_draws_a_warning_where_a_member_could_be_lost_without_it() {
         ("  durability: {whenShort: continue}\n  instances: 2", false),
         ("  durability: {whenShort: continue}\n  instances: 2\n  pools: [{name: a, role: spare}]", true),
     ] {
-        let message =
-            assert_condition(&status_of(&with_spec(spec), &healthy()), "SpecValid", "True", "Accepted");
+        let status = status_of(&with_spec(&format!("{BACKUP}{spec}")), &healthy());
+        let reason = if warns { "AcceptedWithWarnings" } else { "Accepted" };
+        let message = assert_condition(&status, "SpecValid", "True", reason);
         assert_eq!(message.contains("whenShort"), warns, "{spec}: {message}");
     }
 }

@@ -44,3 +44,4 @@ mod superuser;
 mod time_zones;
 mod tuning;
 mod validate;
+mod warnings;

@@ -56,7 +56,7 @@ fn offer(objects: &mut ObservedObjects, files: &[String; 3]) -> (bool, String) {
     let observed = observed_at(now, &with_spec(SPEC), objects);
     let conditions = compute_status(&StatusInputs::of_observed(&observed)).conditions;
     let valid = conditions.iter().find(|condition| condition.type_ == "CertificatesValid").unwrap();
-    (is_used, format!("{}: {}", valid.status, valid.message))
+    (is_used, format!("{} {}: {}", valid.status, valid.reason, valid.message))
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn a_self_signed_certificate_needs_no_right_to_sign_others() {
 fn usable_keys_are_taken_and_hosts_that_the_certificate_lacks_are_named() {
     for (server, root) in [(P256, P384), (P384, P256), (ED25519, P256), ("-newkey rsa:2048", P256)] {
         let (is_used, valid) = offer(&mut nothing(), &issue(server, root));
-        assert!(is_used && valid.starts_with("True"), "{server}: {valid}");
+        assert!(is_used && valid.starts_with("True HostsNotCovered"), "{server}: {valid}");
         assert!(valid.contains("db.example.com (services.dnsNames)"), "{valid}");
         assert!(
             valid.contains("pg-pgread.shop.svc (key read-host)") && !valid.contains("pgwrite"),

@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use crate::common::{defaults, nothing, parse, with_spec};
 use crate::status::{healthy, observe, status_of};
 
-const STANDBY_LEASE: &str = include_str!("../../../../tests/released/v5/records/standby-site.json");
+pub(crate) const STANDBY_LEASE: &str =
+    include_str!("../../../../tests/released/v5/records/standby-site.json");
 const SPEC: &str = "  site: {name: east, partner: west}
   backup:
     repositories:

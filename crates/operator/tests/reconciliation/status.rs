@@ -6,7 +6,7 @@ use crate::common::{
     MINIMAL, cluster, led_by_pg_0, member_pod, nothing, observed_at, parse, record, uninitialised_record,
     with_spec,
 };
-use crate::{obstacles::waiting_container, renewal};
+use crate::{obstacles::waiting_container, renewal, warnings::BACKUP};
 use api::{Phase, PostgresCluster, PostgresClusterStatus, health::Reason};
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Condition};
@@ -404,9 +404,9 @@ fn the_code_of_a_refusal_names_the_field_whatever_the_message_says() {
 #[test]
 fn a_password_in_clear_text_is_accepted_and_reported() {
     let line = "hostssl all all all ldap ldapserver=a ldapbindpasswd=hunter2";
-    let cluster = with_spec(&format!("  postgres: {{hba: [\"{line}\"]}}"));
+    let cluster = with_spec(&format!("{BACKUP}  postgres: {{hba: [\"{line}\"]}}"));
     let status = status_of(&cluster, &healthy());
-    let message = assert_condition(&status, "SpecValid", "True", "Accepted");
+    let message = assert_condition(&status, "SpecValid", "True", "AcceptedWithWarnings");
     assert_eq!(
         message,
         "the spec is accepted, but postgres.hba[0] has ldapbindpasswd in clear text: store the password in a Secret, name that in postgres.hbaSecret, and write ldapbindpasswd=$(key)"

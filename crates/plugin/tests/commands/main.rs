@@ -14,3 +14,4 @@ mod site;
 mod status;
 mod unreadable;
 mod upgrade;
+mod warnings;
