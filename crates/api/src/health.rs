@@ -17,21 +17,24 @@ pub use wanted::{WantedCondition, merge};
 /// How much a finding matters to the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {
-    /// It is harmless.
+    /// It does not keep the cluster from working.
     Note,
     /// The user should look into it.
     Attention,
 }
 
 impl Level {
-    /// The level of a condition, or `None` if its status is the good one.
+    /// The level of a condition, or `None` if its status is the good one and it has no warning.
     ///
     /// A newer operator may write a type or a reason that this release does not know. Such a type counts as
     /// good when it is false, and neither counts as harmless.
     pub fn of(condition: &Condition) -> Option<Self> {
         let traits = condition.type_.parse().map_or(Traits::PROBLEM, Kind::traits);
-        let of_reason = condition.reason.parse().map_or(Self::Attention, Reason::level);
-        (condition.status != status_text(Some(traits.good))).then_some(traits.level.min(of_reason))
+        let reason = condition.reason.parse().unwrap_or(Reason::Unknown);
+        if condition.status == status_text(Some(traits.good)) {
+            return reason.warns_while_good().then_some(Self::Note);
+        }
+        Some(traits.level.min(reason.level()))
     }
 }
 

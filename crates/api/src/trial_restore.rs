@@ -71,6 +71,13 @@ pub fn temporary_cluster(original: &PostgresCluster, restore: Restore) -> Option
     Some(PostgresCluster { metadata, spec, status: None })
 }
 
+/// Whether `cluster` is the temporary cluster of a drill or a rehearsal. The original owns both.
+pub fn is_temporary(cluster: &PostgresCluster) -> bool {
+    let name = cluster.name_any();
+    let mut owners = cluster.owner_references().iter();
+    owners.any(|owner| owner.kind == "PostgresCluster" && names::restore_drill(&owner.name) == name)
+}
+
 /// Raises `storage.size` to that of the original's volumes, whose data may need more than the spec says.
 pub fn fit_volume(temporary: &mut PostgresCluster, largest: Size) {
     let storage = &mut temporary.spec.storage;

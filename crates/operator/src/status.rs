@@ -40,6 +40,7 @@ mod proxy_outdated;
 mod ready;
 mod requests;
 mod restore;
+mod spec_warnings;
 mod storage_low;
 mod summary;
 mod volume_fault;
@@ -70,6 +71,7 @@ pub async fn report_status(
         calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await?;
     }
     events::send_events(events, cluster, &status, applied).await;
+    events::report_conditions(events, inputs, &status).await;
     events::report_requests(events, cluster, &status).await;
     events::report_promotion(events, inputs.observed, &status).await;
     events::report_upgrade(events, cluster, &status).await;

@@ -220,7 +220,7 @@ impl Kind {
             EventRule::WhenBad => status == status_text(Some(!good)),
             EventRule::UnlessGood => status != status_text(Some(good)),
         };
-        is_due && !is_exempt && !is_planned
+        (is_due && !is_exempt && !is_planned) || reason.warns_while_good()
     }
 
     /// The name in `status.conditions`.
@@ -267,6 +267,8 @@ mod tests {
             (Kind::Ready, "Unknown", Reason::RecordLost, true),
             (Kind::Ready, "False", Reason::Initialising, false),
             (Kind::Ready, "False", Reason::RestoreSkipped, false),
+            (Kind::SpecValid, "True", Reason::Accepted, false),
+            (Kind::SpecValid, "True", Reason::AcceptedWithWarnings, true),
             (Kind::RestoreSkipped, "True", Reason::RestoreSkipped, true),
             (Kind::RestoreSkipped, "Unknown", Reason::OriginUnknown, false),
             (Kind::CertificatesValid, "False", Reason::ObjectRefused, false),

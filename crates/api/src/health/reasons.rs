@@ -204,6 +204,8 @@ pub enum Reason {
     ForeignFiles,
     /// The spec is accepted.
     Accepted,
+    /// The spec is accepted, but it has risks or parts without effect. Each has an Event of its own.
+    AcceptedWithWarnings,
     /// The spec is refused; the running cluster stays as it was.
     Refused,
     /// PostgreSQL refuses parameters; the last valid ones stay in effect.
@@ -287,6 +289,8 @@ pub enum Reason {
     DefaultProxyRemoved,
     /// Certificates are valid.
     Valid,
+    /// Certificates are valid, but that of `spec.tls` does not name every host that clients may use.
+    HostsNotCovered,
 
     // Events of the operator.
     /// The operator has deleted a member's pod, so that a new one replaces it.
@@ -432,6 +436,11 @@ impl Reason {
             | Self::VersionTooOld => Level::Note,
             _ => Level::Attention,
         }
+    }
+
+    /// Whether a condition with this reason has a warning in its message, although its status is the good one.
+    pub fn warns_while_good(self) -> bool {
+        matches!(self, Self::AcceptedWithWarnings | Self::HostsNotCovered)
     }
 
     /// The name in conditions and Events.

@@ -45,9 +45,11 @@ pub(super) fn certificates_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
     }
     let dns_names = &cluster.spec.services.dns_names;
     let uncovered = foreign_certificate::find_uncovered_hosts(server, objects.app.as_ref(), dns_names);
-    let but = uncovered.map(|why| format!(", but {why}"));
-    let message = format!("all certificates are valid{}", but.unwrap_or_default());
-    WantedCondition::new(Kind::CertificatesValid, true, Reason::Valid, message)
+    let (reason, but) = match uncovered {
+        Some(why) => (Reason::HostsNotCovered, format!(", but {why}")),
+        None => (Reason::Valid, String::new()),
+    };
+    WantedCondition::new(Kind::CertificatesValid, true, reason, format!("all certificates are valid{but}"))
 }
 
 fn explain_overdue(expiries: &[CertificateExpiry], cluster: &str, now: Timestamp) -> Option<String> {

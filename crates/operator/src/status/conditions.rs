@@ -3,20 +3,16 @@
 use api::{
     RefusalCode, WhenShort,
     health::{Kind, Need, Reason, WantedCondition},
-    parameters::hba,
 };
-use kubernetes::nodes::NodeLookup;
 
 use super::{
     agent_revision, backup, first_standby, image_conditions, import, inputs::StatusInputs, logical_slots,
-    major_upgrade, node_shared, passwords, pools, proxy, proxy_outdated, ready::ready, restore, storage_low,
-    volume_fault, zone_loss,
+    major_upgrade, node_shared, passwords, pools, proxy, proxy_outdated, ready::ready, restore,
+    spec_warnings, storage_low, volume_fault, zone_loss,
 };
 use crate::{
     build::{plan::actions::Progress, secrets::template},
-    dereference::{ObservedCluster, claims, pool_id::PoolId},
-    liveness,
-    validate::memory,
+    dereference::ObservedCluster,
 };
 
 pub(super) fn all(inputs: &StatusInputs<'_>) -> Vec<WantedCondition> {
@@ -258,111 +254,10 @@ fn spec_valid(inputs: &StatusInputs<'_>) -> WantedCondition {
             if let Some(why) = passwords::find_missing(inputs.observed) {
                 return no(Reason::PasswordMissing, why);
             }
-            let nodes = inputs.observed.objects.nodes.iter().filter_map(|(name, node)| match node {
-                NodeLookup::Known(node) => Some((name.as_str(), node.allocatable_memory.as_deref()?)),
-                NodeLookup::Missing | NodeLookup::Unknown => None,
-            });
-            let spec = &inputs.observed.cluster.spec;
-            let upgrade = inputs.choices.as_ref().and_then(|choices| spec.upgrade_from(choices.version));
-            let warnings: Vec<String> = [
-                continue_warning(&inputs.observed.cluster).filter(|_| {
-                    inputs.choices.as_ref().is_none_or(|it| it.oldest_agent().all_members_current())
-                }),
-                crate::validate::backup_key::find_warning(inputs.observed),
-                memory::find_warning(spec, nodes),
-                clear_text_warning(spec),
-                probe_warning(inputs.observed),
-                size_warning(inputs.observed),
-                class_warning(inputs.observed),
-                origin_warning(inputs.observed),
-                major_upgrade::hold_timeout_warning(inputs),
-                spec.site.as_ref().and(upgrade).map(|_| {
-                    "the standby site cannot follow a major upgrade, and must be created anew afterwards"
-                        .to_owned()
-                }),
-                pools::class_warning(inputs.observed),
-            ]
-            .into_iter()
-            .flatten()
-            .collect();
-            let message = if warnings.is_empty() {
-                "the spec is accepted".to_owned()
-            } else {
-                format!("the spec is accepted, but {}", warnings.join("; and "))
-            };
-            WantedCondition::new(Kind::SpecValid, true, Reason::Accepted, message)
+            spec_warnings::accepted(inputs)
         }
         (Some((reason, message)), _) => no(*reason, message.clone()),
     }
-}
-
-/// Warns if a cluster accepts commits on one volume although it has a standby to spare.
-fn continue_warning(cluster: &api::PostgresCluster) -> Option<String> {
-    let (spec, durability) = (&cluster.spec, &cluster.spec.durability);
-    let name = cluster.metadata.name.as_deref().unwrap_or_default();
-    let namespace = cluster.metadata.namespace.as_deref().unwrap_or_default();
-    (durability.when_short() == WhenShort::Continue
-        && durability.mode == api::DurabilityMode::Quorum
-        && spec.instances > 0
-        && durability.tolerates_a_loss(spec.electable_members()))
-    .then(|| {
-        format!(
-            "durability.whenShort is continue, so commits can be lost when several members fail, although writes \
-             survive the loss of one member without it: once a standby streams, remove it from your manifest, and \
-             run `kubectl patch postgrescluster {name} -n {namespace} --type=merge -p \
-             '{{\"spec\":{{\"durability\":{{\"whenShort\":null}}}}}}'`"
-        )
-    })
-}
-
-/// Warns about a slow liveness probe in a cluster that is asynchronous already.
-fn probe_warning(observed: &ObservedCluster) -> Option<String> {
-    let spec = &observed.cluster.spec;
-    let pod = observed.objects.stateful_set.as_ref()?.spec.template.spec.as_ref()?;
-    (spec.durability.mode == api::DurabilityMode::Async && liveness::has_users_times(spec) && !liveness::suits_async(pod))
-        .then(|| "the livenessProbe in podTemplate is too slow for the mode async, so two primaries may accept writes when a member hangs: remove its times".to_owned())
-}
-
-/// Warns if the spec asks for less than a member's claim did when it got its volume.
-fn size_warning(observed: &ObservedCluster) -> Option<String> {
-    if observed.cluster.spec.storage.auto_grow.is_some() {
-        return None;
-    }
-    let (wanted, new) = (observed.cluster.spec.storage.size, observed.new_volume_size());
-    let is_larger = |claim| claims::request(claim).min(claims::capacity(claim)) > Some(wanted);
-    (new > wanted && observed.objects.claims_of(&observed.facts.cluster, &PoolId::Default).any(is_larger))
-        .then(|| format!("storage.size is {wanted} and volumes do not shrink, so new ones get {new}, too, until you run kubectl matriarch replace-volumes"))
-}
-
-fn class_warning(observed: &ObservedCluster) -> Option<String> {
-    let wanted = observed.cluster.spec.storage.storage_class.as_ref().filter(|_| observed.has_data())?;
-    let all = observed.objects.claims_of(&observed.facts.cluster, &PoolId::Default);
-    let other = all
-        .filter(|it| !claims::is_retired(it))
-        .filter_map(claims::storage_class)
-        .find(|it| *it != wanted)?;
-    Some(format!("existing volumes keep the class {other} until you run kubectl matriarch replace-volumes"))
-}
-
-/// Warns if the spec differs from the one that made the data, in fields that cannot change the data any more.
-fn origin_warning(observed: &ObservedCluster) -> Option<String> {
-    let init = observed.data_origin()?.bootstrap.init;
-    (!init.is_same_but_for_sql(&observed.cluster.spec.bootstrap.init)).then(|| {
-        format!(
-            "the existing volumes were made with another bootstrap.init, which their annotation {} shows",
-            api::names::labels::VOLUME_NOTE
-        )
-    })
-}
-
-/// Warns about a clear-text password in `postgres.hba`. Anyone who can read the resource sees such a
-/// password, and it appears in the server's log after a failed login.
-fn clear_text_warning(spec: &api::PostgresClusterSpec) -> Option<String> {
-    let mut lines = spec.postgres.hba.iter().enumerate();
-    let (index, option) = lines.find_map(|(index, line)| Some((index, hba::clear_text(line)?)))?;
-    Some(format!(
-        "postgres.hba[{index}] has {option} in clear text: store the password in a Secret, name that in postgres.hbaSecret, and write {option}=$(key)"
-    ))
 }
 
 /// Builds the message about refused parameters or `pg_hba.conf` lines, and names the field to correct.

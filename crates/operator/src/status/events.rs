@@ -9,6 +9,7 @@ use api::{
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
 
+use super::{inputs::StatusInputs, spec_warnings};
 use crate::{
     apply::{ApplyOutcome, Changes},
     build::plan::actions::PodDeletion,
@@ -64,29 +65,43 @@ pub(super) async fn send_events(
         let reason = if is_remount { Reason::Remounting } else { Reason::MemberReplaced };
         events.publish(cluster, Severity::Normal, reason, "RollOut", &note).await;
     }
-    report_conditions(events, cluster, status).await;
 }
 
 /// Warns of each condition that has changed to a status and a reason for which the catalogue has an Event.
-async fn report_conditions(
+pub(super) async fn report_conditions(
     events: &EventRecorder,
-    cluster: &PostgresCluster,
+    inputs: &StatusInputs<'_>,
     status: &PostgresClusterStatus,
 ) {
+    let cluster = &inputs.observed.cluster;
     for &kind in Kind::ALL {
         let Some(now) = status.conditions.iter().find(|it| it.type_ == kind) else { continue };
         let Ok(reason) = now.reason.parse::<Reason>() else { continue };
-        let known = cluster.condition(kind).is_some_and(|before| {
-            before.status == now.status && before.reason == now.reason
-            // A user who corrects a replay annotation is in a hurry, and must learn of the next mistake.
-            && (reason != Reason::ReplayRefused || before.message == now.message)
-        });
-        if known || !kind.sends_event(&now.status, reason) {
+        if !kind.sends_event(&now.status, reason) {
             continue;
         }
-        tracing::warn!(cluster = %cluster.name_any(), condition = now.type_, reason = now.reason, message = now.message, "condition");
-        events.publish(cluster, Severity::Warning, reason, "Reconcile", &now.message).await;
+        let before = cluster.condition(kind).filter(|it| it.status == now.status && it.reason == now.reason);
+        for note in new_notes(inputs, reason, &now.message, before.map(|it| it.message.as_str())) {
+            tracing::warn!(cluster = %cluster.name_any(), condition = now.type_, reason = now.reason, message = note, "condition");
+            events.publish(cluster, Severity::Warning, reason, "Reconcile", &note).await;
+        }
     }
+}
+
+/// What no Event has said about a condition yet. `known` is its last message with the same status and reason.
+fn new_notes(inputs: &StatusInputs<'_>, reason: Reason, message: &str, known: Option<&str>) -> Vec<String> {
+    let is_new = match reason {
+        // Together, the warnings could exceed the length of a note.
+        Reason::AcceptedWithWarnings => {
+            let mut warnings = spec_warnings::find(inputs);
+            warnings.retain(|warning| known.is_none_or(|known| !known.contains(warning.as_str())));
+            return warnings;
+        }
+        // A user who has corrected one mistake must learn of the next.
+        Reason::ReplayRefused | Reason::HostsNotCovered => known != Some(message),
+        _ => known.is_none(),
+    };
+    if is_new { vec![message.to_owned()] } else { Vec::new() }
 }
 
 /// Warns of changes to Secrets that running applications do not notice.

@@ -16,9 +16,9 @@ pub(super) fn find_refusal(observed: &ObservedCluster) -> Option<(Reason, String
     (!all.is_empty()).then(|| (reason, all.join("; ")))
 }
 
-/// Warns if a pool's volumes have another class than the spec now names.
-pub(super) fn class_warning(observed: &ObservedCluster) -> Option<String> {
-    observed.cluster.spec.pools.iter().find_map(|pool| {
+/// Warns of each pool whose volumes have another class than the spec now names.
+pub(super) fn class_warnings(observed: &ObservedCluster) -> impl Iterator<Item = String> {
+    observed.cluster.spec.pools.iter().filter_map(move |pool| {
         let (wanted, id) = (pool.storage.as_ref()?.storage_class.as_ref()?, PoolId::named(&pool.name)?);
         let bound = observed.objects.claims_of(&observed.facts.cluster, &id).filter(|claim| is_bound(claim) && !claims::is_retired(claim));
         let other = bound.filter_map(claims::storage_class).find(|class| *class != wanted)?;

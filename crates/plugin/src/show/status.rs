@@ -264,21 +264,6 @@ mod tests {
     }
 
     #[test]
-    fn the_warning_about_a_generated_key_is_shown() {
-        let status = json!({"conditions": [{
-            "type": "SpecValid", "status": "True", "reason": "Accepted", "message": "save it",
-            "lastTransitionTime": "2026-12-24T15:30:00Z",
-        }]});
-        for (key, is_shown) in [(Value::Null, true), (json!("key"), false)] {
-            let s3 = json!({"bucket": "b", "endpoint": "s3.test", "credentialsSecret": "keys"});
-            let backup = json!({"repositories": [{"name": "main", "s3": s3, "encryptionSecret": key}]});
-            let cluster = members::example(json!({"instances": 1, "backup": backup}), &status);
-            let text = text::of_one(&Overview::new(&cluster, &[], &Agents::default(), None));
-            assert_eq!(text.contains("save it"), is_shown, "{text}");
-        }
-    }
-
-    #[test]
     fn logical_slots_are_listed() {
         let status = json!({"logicalSlots": [
             {"name": "old", "lost": "Blocked"},

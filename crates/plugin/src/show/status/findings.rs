@@ -56,12 +56,6 @@ pub(super) fn find(
     {
         add(&format!("Upgrade to {}", upgrade.to), format!("{:?}: {}", upgrade.step, upgrade.message), false);
     }
-    // Such a spec is accepted only with a key that an earlier release has generated, and the message says how to save it.
-    if cluster.spec.backup.as_ref().is_some_and(|backup| backup.store_without_key().is_some())
-        && let Some(accepted) = cluster.condition(Kind::SpecValid).filter(|it| it.status == "True")
-    {
-        add("Backup key", accepted.message.clone(), false);
-    }
     if cluster.spec.paused {
         add("Paused", "the operator changes nothing until you unset spec.paused".to_owned(), false);
     } else if !members::is_observed(cluster) {
