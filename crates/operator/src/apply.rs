@@ -66,6 +66,8 @@ pub struct ApplyOutcome {
     pub certificates: Option<Box<StoredCertificates>>,
     /// Whether the Secret with the key of the backups has existed, and is gone.
     pub is_backup_key_lost: bool,
+    /// Whether the operator lacks the right to NetworkPolicies.
+    pub is_network_policy_denied: bool,
     pub missing_objects: MissingObjects,
     duties: Duties,
 }

@@ -21,13 +21,19 @@ use crate::{
 
 type Labels = BTreeMap<String, String>;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Access {
+    Granted,
+    Denied,
+}
+
 pub(super) async fn apply_or_delete(
     applier: &Applier,
     cluster: &ValidatedCluster,
     pods: &[Pod],
     stateful_set: &StatefulSet,
     wanted: Option<&NetworkPolicy>,
-) -> Result<(), ApplyError> {
+) -> Result<Access, ApplyError> {
     let calls = applier.calls();
     let there: Vec<NetworkPolicy> = match calls.list(&cluster.namespace, "").await {
         Ok(there) => there,
@@ -35,7 +41,7 @@ pub(super) async fn apply_or_delete(
         Err(error) if error.class() == ErrorClass::Denied => {
             let cluster = &cluster.name;
             tracing::warn!(cluster, "no NetworkPolicy: the operator has no right to networkpolicies");
-            return Ok(());
+            return Ok(Access::Denied);
         }
         Err(source) => return Err(ApplyError::Request { action: "list or delete NetworkPolicies", source }),
     };
@@ -43,13 +49,13 @@ pub(super) async fn apply_or_delete(
     let members = labels_of_members(stateful_set, pods);
     let wanted = wanted.filter(|_| !others.iter().any(|policy| isolates(policy, &members)));
     if let Some(wanted) = wanted {
-        return applier.apply(cluster, wanted).await.map(drop);
+        return applier.apply(cluster, wanted).await.map(|_| Access::Granted);
     }
     for policy in ours {
         let deleted = calls.delete(&policy, Deletion::SAME).await;
         deleted.map_err(ApplyError::failed_to("list or delete NetworkPolicies"))?;
     }
-    Ok(())
+    Ok(Access::Granted)
 }
 
 fn is_ours(cluster: &ValidatedCluster, policy: &NetworkPolicy) -> bool {

@@ -215,13 +215,17 @@ impl SpecWriter<'_> {
         duties.run(Duty::Templates, applier.apply(cluster, &members.templates)).await;
     }
 
-    async fn write_workloads(self, ApplyOutcome { duties, changes, .. }: &mut ApplyOutcome) {
+    async fn write_workloads(
+        self,
+        ApplyOutcome { duties, changes, is_network_policy_denied, .. }: &mut ApplyOutcome,
+    ) {
         let Self { applier, observed, cluster, objects, members } = self;
         duties.run(Duty::DisruptionBudget, applier.apply(cluster, &objects.disruption_budget)).await;
         let pods = &observed.objects.pods;
         let policy = objects.network_policy.as_ref();
         let policy = network_policy::apply_or_delete(applier, cluster, pods, &members.stateful_set, policy);
-        duties.run(Duty::NetworkPolicy, policy).await;
+        *is_network_policy_denied =
+            duties.run(Duty::NetworkPolicy, policy).await == Some(network_policy::Access::Denied);
         match &objects.repository {
             Some(wanted) => {
                 duties.run(Duty::Repository, repository::apply(applier, cluster, wanted, changes)).await

@@ -50,6 +50,7 @@ pub struct StatusInputs<'a> {
     /// The certificates after this reconciliation's writes. They may be newer than the observed ones.
     pub certificates: Box<StoredCertificates>,
     pub is_backup_key_lost: bool,
+    pub is_network_policy_denied: bool,
     pub missing_objects: MissingObjects,
     /// Describes the current step of a rotation of the certificate authority.
     pub rotation: Option<String>,
@@ -84,6 +85,7 @@ impl<'a> StatusInputs<'a> {
             superuser: None,
             certificates: Box::new(StoredCertificates::of_observed(observed)),
             is_backup_key_lost: false,
+            is_network_policy_denied: false,
             missing_objects: MissingObjects::default(),
             rotation: None,
             proxy_problem: None,
@@ -120,6 +122,7 @@ impl<'a> StatusInputs<'a> {
                 .clone()
                 .unwrap_or_else(|| Box::new(StoredCertificates::of_observed(observed))),
             is_backup_key_lost: applied.is_backup_key_lost,
+            is_network_policy_denied: applied.is_network_policy_denied,
             missing_objects: applied.missing_objects.clone(),
             ..Self::of_observed(observed)
         };

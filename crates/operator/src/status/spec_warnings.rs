@@ -49,6 +49,7 @@ pub(super) fn find(inputs: &StatusInputs<'_>) -> Vec<String> {
         origin_warning(observed),
         major_upgrade::hold_timeout_warning(inputs),
         site_upgrade_warning(inputs),
+        network_policy_warning(inputs),
         no_backups_warning(observed),
     ];
     let open_upgrade = inputs.upgrade.iter().filter(|it| it.step != UpgradeStep::Done);
@@ -64,6 +65,13 @@ fn no_backups_warning(observed: &ObservedCluster) -> Option<String> {
     let warning = "the cluster makes no backups, so deleted or damaged data cannot be restored: add a writable \
         repository to spec.backup, see docs/backup.md#turn-on-backups";
     (!has_backups).then(|| warning.to_owned())
+}
+
+fn network_policy_warning(inputs: &StatusInputs<'_>) -> Option<String> {
+    let warning = "networkPolicy has no effect, because the operator has no right to networkpolicies: give it the \
+        rights that its current chart has, or write networkPolicy.enabled: false";
+    (inputs.is_network_policy_denied && inputs.observed.cluster.spec.network_policy.enabled)
+        .then(|| warning.to_owned())
 }
 
 fn memory_warning(observed: &ObservedCluster) -> Option<String> {

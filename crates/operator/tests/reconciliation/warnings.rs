@@ -6,7 +6,7 @@ use kubernetes::{events::EventRecorder, record::RecordRead};
 use operator::{
     apply::ApplyOutcome,
     dereference::{ObservedCluster, objects::ObservedObjects},
-    status::{StatusInputs, report_status},
+    status::{StatusInputs, compute_status, report_status},
 };
 use serde_json::json;
 
@@ -126,4 +126,15 @@ fn a_slow_probe_draws_no_warning_before_the_mode_is_async() {
     cluster.spec.durability.mode = api::DurabilityMode::Async;
     let status = status_of(&cluster, &ObservedObjects { stateful_set, ..healthy() });
     assert_eq!(assert_condition(&status, "SpecValid", "True", "Accepted"), "the spec is accepted");
+}
+
+#[test]
+fn a_network_policy_that_the_operator_may_not_write_draws_a_warning() {
+    for (enabled, reason) in [(true, "AcceptedWithWarnings"), (false, "Accepted")] {
+        let cluster = with_spec(&format!("{BACKUP}  networkPolicy: {{enabled: {enabled}}}"));
+        let observed = observe(&cluster, &healthy());
+        let inputs = StatusInputs { is_network_policy_denied: true, ..StatusInputs::of_observed(&observed) };
+        let message = assert_condition(&compute_status(&inputs), "SpecValid", "True", reason);
+        assert_eq!(message.contains("no right to networkpolicies"), enabled, "{message}");
+    }
 }
