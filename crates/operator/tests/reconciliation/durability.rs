@@ -14,7 +14,7 @@ fn reporting(status: Value) -> PostgresCluster {
 }
 
 /// `pg-0` leads without a standby. It accepts writes only if it may commit alone.
-fn without_standbys(may_commit_alone: bool) -> ObservedObjects {
+pub(crate) fn without_standbys(may_commit_alone: bool) -> ObservedObjects {
     let leader = json!({"name": "pg-0", "incarnation": "0000000000000000"});
     let mut content = led_by_pg_0(3, &json!([{"members": [], "acks": 0, "leader": leader}]));
     content["mayCommitAlone"] = json!(may_commit_alone);
@@ -32,10 +32,7 @@ fn a_new_cluster_shows_the_clone_of_its_first_standby_and_no_fault() {
     let status = status_of(&reporting(json!({"members": [cloning]})), &without_standbys(false));
     assert_eq!(status.phase, Some(Phase::Initialising));
     let message = assert_condition(&status, "Ready", "False", "Initialising");
-    assert!(
-        message.contains("pg-1: cloning: 3 of 40 GiB;") && message.contains("whenShort to continue"),
-        "{message}"
-    );
+    assert!(message.ends_with("pg-1: cloning: 3 of 40 GiB"), "{message}");
     assert_condition(&status, "QuorumAvailable", "False", "Initialising");
 }
 
@@ -48,7 +45,8 @@ fn a_failing_clone_and_a_cluster_that_has_served_are_not_merely_initialising() {
         [(json!({"members": [failing]}), "pg-1: cloning fails"), (json!({"epoch": 2}), "have a copy;")]
     {
         let status = status_of(&reporting(status), &without_standbys(false));
-        assert!(assert_condition(&status, "Ready", "False", "RoutePending").contains(words));
+        let message = assert_condition(&status, "Ready", "False", "RoutePending");
+        assert!(message.contains(words) && message.contains("whenShort to continue"), "{message}");
         assert_condition(&status, "QuorumAvailable", "False", "NoQuorum");
     }
 }

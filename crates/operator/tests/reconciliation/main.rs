@@ -39,6 +39,7 @@ mod restore;
 mod rotation;
 mod side_cars;
 mod site_status;
+mod starts;
 mod status;
 mod superuser;
 mod time_zones;

@@ -68,7 +68,7 @@ fn a_shared_node_is_reported() {
 const ACROSS: &str = "  durability: {acrossZones: true}";
 
 /// `pg-0` leads. Each zone has one node of its name, and the node `?` has no zone.
-fn in_zones(zones: &[&str], standbys: &[u8], acks: u32) -> ObservedObjects {
+pub(crate) fn in_zones(zones: &[&str], standbys: &[u8], acks: u32) -> ObservedObjects {
     let member =
         |ordinal: &u8| json!({"name": format!("pg-{ordinal}"), "incarnation": format!("{ordinal:016x}")});
     let standbys: Vec<_> = standbys.iter().map(member).collect();

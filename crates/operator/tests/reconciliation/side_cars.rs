@@ -15,12 +15,12 @@ use serde_json::{Value, json};
 use crate::common::{MINIMAL, cluster, parse};
 use crate::status::{assert_condition, healthy, observe, status_of};
 
-fn running() -> Value {
+pub(crate) fn running() -> Value {
     json!({"running": {"startedAt": "2026-01-01T00:00:00Z"}})
 }
 
 /// All members serve, beside a side-car in this state that is not ready.
-fn with_shipper(state: &Value) -> ObservedObjects {
+pub(crate) fn with_shipper(state: &Value) -> ObservedObjects {
     let mut objects = healthy();
     for pod in &mut objects.pods {
         pod.status = parse(json!({
