@@ -41,6 +41,7 @@ mod ready;
 mod requests;
 mod restore;
 mod spec_warnings;
+mod start;
 mod storage_low;
 mod summary;
 mod volume_fault;

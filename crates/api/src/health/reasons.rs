@@ -279,7 +279,7 @@ pub enum Reason {
     Rotating,
     /// All session proxies get connections.
     Serving,
-    /// Session proxies are being started.
+    /// Members or session proxies are being started, and nothing is known to be wrong.
     Starting,
     /// Something keeps a session proxy from starting, or from reaching the members.
     ProxiesMissing,

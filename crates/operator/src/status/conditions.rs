@@ -8,7 +8,7 @@ use api::{
 use super::{
     agent_revision, backup, first_standby, image_conditions, import, inputs::StatusInputs, logical_slots,
     major_upgrade, node_shared, passwords, pools, proxy, proxy_outdated, ready::ready, restore,
-    spec_warnings, storage_low, volume_fault, zone_loss,
+    spec_warnings, start, storage_low, volume_fault, zone_loss,
 };
 use crate::{
     build::{plan::actions::Progress, secrets::template},
@@ -139,10 +139,13 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         let side_cars =
             describe(inputs.observed.facts.unready_side_cars().map(|(pod, why)| (Some(pod), why)));
         if !side_cars.is_empty() {
-            let advice = format!(
-                "all members serve, but {side_cars}; see its log, or correct spec.podTemplate; meanwhile no disruption budget protects these pods"
-            );
-            let message = [vec![advice], troubled].concat().join("; also ");
+            let advice = if facts.unready_side_cars().all(|(pod, _)| start::is_new(facts, pod)) {
+                ""
+            } else {
+                "; see its log, or correct spec.podTemplate; meanwhile no disruption budget protects these pods"
+            };
+            let unready = format!("all members serve, but {side_cars}{advice}");
+            let message = [vec![unready], troubled].concat().join("; also ");
             return WantedCondition::new(Kind::Degraded, true, Reason::SideCarNotReady, message);
         }
         if let Some(why) = &inputs.successor_obstacle {
@@ -185,7 +188,8 @@ fn deleted_claims(observed: &ObservedCluster) -> impl Iterator<Item = String> {
 
 /// The problem that the status lists for this member, as reported by the member itself or by the leader.
 pub(super) fn problem(inputs: &StatusInputs<'_>, pod: &str) -> Option<String> {
-    inputs.reported_members().iter().find(|member| member.name == pod)?.problem.clone()
+    let member = inputs.reported_members().iter().find(|member| member.name == pod)?;
+    member.problem.clone().filter(|_| !start::explains_problem(inputs, member))
 }
 
 pub(super) fn quorum(inputs: &StatusInputs<'_>) -> WantedCondition {

@@ -69,9 +69,14 @@ pub(super) fn not_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let all = faults(inputs).chain(progress).chain(waits.map(|(pod, obstacle)| (pod, obstacle.why())));
     let details = describe(all.map(|(pod, what)| (Some(pod), what)));
     let separator = if details.is_empty() { "" } else { ": " };
+    let lacks_node = inputs.observed.facts.members.values().any(|it| it.unscheduled && it.obstacle.is_some());
+    let advice = if is_on_its_way(inputs) && !lacks_node {
+        ""
+    } else {
+        "; if you cannot wait, set spec.durability.whenShort to continue, which lets it commit on one volume"
+    };
     let message = format!(
-        "{leader} has the data, and accepts writes once enough standbys have a copy{separator}{details}; if you \
-         cannot wait, set spec.durability.whenShort to continue, which lets it commit on one volume"
+        "{leader} has the data, and accepts writes once enough standbys have a copy{separator}{details}{advice}"
     );
     let reason = if is_on_its_way(inputs) { Reason::Initialising } else { Reason::RoutePending };
     Some(WantedCondition::new(Kind::Ready, false, reason, message))

@@ -2,8 +2,10 @@
 
 use api::health::{Kind, Reason, WantedCondition};
 
-use super::inputs::StatusInputs;
+use super::{inputs::StatusInputs, start};
 use crate::{build::plan::actions::Progress, validate::release::PostgresRelease};
+
+const REPLACING: &str = "the operator is replacing them";
 
 /// `UpdateWaiting` exists only while the roll-out of a new default image is postponed.
 pub(super) fn update_waiting(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
@@ -44,12 +46,17 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
              postgresImages of the chart"
         ));
     };
+    let facts = &inputs.observed.facts;
     let release = |pod: &str| {
+        // Until a new pod is ready, the status may have the version of the pod that it replaces.
+        if start::is_new(facts, pod) && !facts.member(pod)?.ready {
+            return None;
+        }
         let member = inputs.reported_members().iter().find(|member| member.name == pod)?;
         PostgresRelease::parse(member.version.as_deref()?)
     };
     let members: Vec<(&str, Option<PostgresRelease>)> =
-        inputs.observed.facts.all_members().map(|(pod, _)| (pod.as_str(), release(pod))).collect();
+        facts.all_members().map(|(pod, _)| (pod.as_str(), release(pod))).collect();
     let old: Vec<String> = members
         .iter()
         .filter_map(|(pod, release)| Some((pod, release.filter(|release| *release < newest)?)))
@@ -81,6 +88,9 @@ fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
         return "a major upgrade comes first, see status.upgrade".to_owned();
     }
     if inputs.observed.cluster.spec.image.is_some() {
+        if matches!(inputs.progress, Progress::Rolling(_)) && inputs.halted.is_none() {
+            return REPLACING.to_owned();
+        }
         return format!(
             "write an image of {newest} in spec.image, with the same extensions; if you use none beyond \
              PostgreSQL's own, you can remove spec.image to follow the operator's"
@@ -99,5 +109,5 @@ fn remedy(inputs: &StatusInputs<'_>, newest: PostgresRelease) -> String {
         return "the operator's image has another version than its tag says, or spec.podTemplate replaces it"
             .to_owned();
     }
-    "the operator is replacing them".to_owned()
+    REPLACING.to_owned()
 }

@@ -5,7 +5,7 @@ use api::{
     health::{Kind, Reason, WantedCondition},
 };
 
-use super::inputs::StatusInputs;
+use super::{inputs::StatusInputs, start};
 use crate::{
     build::logical_slots::{HOW_TO_GET_READY, describe_lack, name_remaining, name_slots, of_current_leader},
     dereference::ObservedCluster,
@@ -47,7 +47,16 @@ pub(super) fn protected(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
     let standbys = &facts.in_current_electorate;
     let lacks: Vec<String> = standbys.iter().filter_map(|pod| describe_lack(slots, pod)).collect();
     if !lacks.is_empty() {
-        let message = format!("{}, which a failover could lose; {HOW_TO_GET_READY}", lacks.join(", and "));
+        // A new standby lacks every slot at first.
+        let mut lacking = slots.iter().filter(|slot| standbys.iter().any(|pod| slot.is_missing_on(pod)));
+        let before = cluster.condition(Kind::LogicalSlotsProtected).filter(|it| it.status == "False");
+        let is_recent = before.is_none_or(|it| start::has_changed_lately(it, inputs.observed));
+        let next = if is_recent && lacking.all(|slot| slot.active) {
+            "a standby gets a slot as soon as its consumer advances"
+        } else {
+            HOW_TO_GET_READY
+        };
+        let message = format!("{}, which a failover could lose; {next}", lacks.join(", and "));
         return no(Reason::SlotNotReady, message);
     }
     let message = if slots.is_empty() {

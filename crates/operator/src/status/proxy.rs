@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use api::{
     health::{Kind, Reason, WantedCondition},
+    member_pod,
     names::{self, ports},
 };
 use k8s_openapi::api::core::v1::Pod;
@@ -112,8 +113,20 @@ fn find_obstacle(observed: &ObservedCluster, proxy: &ObservedProxy) -> Option<St
     proxy.pods.iter().filter(|pod| !is_ending(pod) && !is_ready(pod)).find_map(|pod| {
         let age = Duration::try_from(observed.now.duration_since(pod.creation_timestamp()?.0)).ok()?;
         let obstacle = PodObstacle::find(pod, age, &observed.objects).map(|it| it.why().to_owned());
-        let is_cut_off = age >= REPORTED_AFTER && pod_phase(pod) == Some("Running") && observed.facts.leadership.accepts_writes();
+        let is_cut_off = age >= REPORTED_AFTER && pod_phase(pod) == Some("Running") && has_run_beside_leader(observed, pod);
         let cut_off = || format!("is not ready; its node has failed, or it reaches no member on port {}, which NetworkPolicies must allow; see its log", ports::PROXY_EVENTS);
         Some(format!("{} {}", pod.name_any(), obstacle.map(|why| format!("does not run: {why}")).or_else(|| is_cut_off.then(cut_off))?))
     })
+}
+
+/// Whether this proxy has had the time to reach a leader that accepts writes.
+fn has_run_beside_leader(observed: &ObservedCluster, proxy: &Pod) -> bool {
+    let leadership = &observed.facts.leadership;
+    let leader = leadership.leader().and_then(|name| observed.objects.pod(name));
+    let leader_ready =
+        leader.and_then(|pod| member_pod::condition(pod, "Ready", "True")?.last_transition_time.as_ref());
+    let started = member_pod::containers(proxy)
+        .filter_map(|it| it.state.as_ref()?.running.as_ref()?.started_at.as_ref());
+    let mut elapsed = started.chain(leader_ready).map(|time| observed.now.duration_since(time.0));
+    leadership.accepts_writes() && elapsed.all(|it| it.unsigned_abs() >= REPORTED_AFTER)
 }

@@ -7,7 +7,7 @@ use kubernetes::record::RecordRead;
 
 use super::{
     conditions::problem, failover, first_primary::first_primary, first_standby, import, inputs::StatusInputs,
-    restore, volume_fault,
+    restore, start, volume_fault,
 };
 use crate::build::plan::actions::Progress;
 use crate::dereference::ObservedCluster;
@@ -40,6 +40,10 @@ pub(super) fn phase(inputs: &StatusInputs<'_>) -> Phase {
             Phase::SwitchingOver
         }
         Leadership::Led { .. } if inputs.leader_doubt().is_some() => Phase::Degraded,
+        Leadership::Led { .. } if start::is_under_way(inputs) => {
+            let before = inputs.observed.cluster.status.as_ref().and_then(|status| status.phase);
+            before.filter(|phase| *phase == Phase::Initialising).unwrap_or(Phase::Updating)
+        }
         Leadership::Led { writable: false, .. } if facts.members.is_empty() => Phase::Stopped,
         Leadership::Led { .. } if first_standby::is_initialising(inputs) => Phase::Initialising,
         Leadership::Led { writable: false, .. } => Phase::FailingOver,
@@ -145,6 +149,9 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
         let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
         return WantedCondition::new(Kind::Ready, false, Reason::Upgrading, message);
     }
+    if let Some(starting) = start::not_ready(inputs) {
+        return starting;
+    }
     if let Some(not_ready) = waiting_election(inputs).or_else(|| volume_fault::not_ready(inputs)) {
         return not_ready;
     }
@@ -162,7 +169,9 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
         return other_data(inputs.observed).unwrap_or(ready);
     }
     if facts.members.get(&name.0).is_none_or(|member| member.uid != leader.pod_uid) {
-        let next = if has_enough_voters(inputs, record) {
+        let next = if facts.instances == 0 {
+            "because the cluster stops"
+        } else if has_enough_voters(inputs, record) {
             "the other members elect a new one"
         } else {
             "and too few other members are ready for a safe election; bring the missing ones back, or see docs/failover.md#several-at-once"

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use api::health::{Kind, Reason, WantedCondition};
 use kubernetes::nodes::ZONE;
 
-use super::inputs::StatusInputs;
+use super::{inputs::StatusInputs, start};
 
 /// Only the leader's zone matters, because the loss of another one needs no election.
 pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
@@ -29,20 +29,23 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
     let no = |message: String| {
         Some(WantedCondition::new(Kind::SurvivesZoneLoss, false, Reason::WithinOneZone, message))
     };
-    let start = format!("if the leader's zone {zone} is lost");
+    let premise = format!("if the leader's zone {zone} is lost");
     if record.has_lease() {
         return no(format!(
-            "{start}, so are the last commits, because they wait for no standby; to keep them, write spec.durability.mode: quorum"
+            "{premise}, so are the last commits, because they wait for no standby; to keep them, write spec.durability.mode: quorum"
         ));
     }
     let outside: BTreeSet<_> =
         record.voters().filter(|it| facts.zones.get(&it.name.0) != Some(zone)).cloned().collect();
     if !outside.is_empty() && record.electorates.iter().all(|it| it.satisfied_by(&outside)) {
         let message =
-            format!("{start}, the members elsewhere can elect a leader that has every acknowledged commit");
+            format!("{premise}, the members elsewhere can elect a leader that has every acknowledged commit");
         return Some(WantedCondition::new(Kind::SurvivesZoneLoss, true, Reason::AcrossZones, message));
     }
-    let remedy = if outside.is_empty() {
+    let mut elsewhere = electable.iter().filter(|pod| facts.zones.get(*pod).is_some_and(|it| it != zone));
+    let remedy = if outside.is_empty() && elsewhere.any(|pod| start::will_join(inputs, pod)) {
+        "a standby in another zone is about to join"
+    } else if outside.is_empty() {
         "bring back a standby in another zone"
     } else if record.electorates.len() > 1 {
         "wait until the leader has changed its synchronous standbys"
@@ -51,5 +54,5 @@ pub(super) fn survives_zone_loss(inputs: &StatusInputs<'_>) -> Option<WantedCond
     } else {
         "the leader has not applied durability.acrossZones yet; if that lasts, see the conditions SpecValid and Degraded"
     };
-    no(format!("{start}, no leader can be elected, because commits may be in that zone only; {remedy}"))
+    no(format!("{premise}, no leader can be elected, because commits may be in that zone only; {remedy}"))
 }

@@ -6,8 +6,9 @@ use api::PostgresCluster;
 use api::health::{Kind, Level};
 use api::major_upgrade::UpgradeStep;
 use api::requests::RequestState;
+use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::core::v1::Pod;
-use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt as _;
 use serde::Serialize;
 use serde_json::Value;
@@ -59,11 +60,8 @@ pub(super) fn find(
     if cluster.spec.paused {
         add("Paused", "the operator changes nothing until you unset spec.paused".to_owned(), false);
     } else if !members::is_observed(cluster) {
-        add(
-            "Operator",
-            "it has not acted on the latest spec; if that lasts, check that it runs".to_owned(),
-            true,
-        );
+        let remedy = if is_just_edited(cluster) { " yet" } else { "; if that lasts, check that it runs" };
+        add("Operator", format!("it has not acted on the latest spec{remedy}"), true);
     }
     // The conditions stay as they were while the operator is down.
     if !members::has_status(cluster, Kind::Degraded, "True")
@@ -78,7 +76,9 @@ pub(super) fn find(
             add(name, why.to_owned(), true);
         }
     }
-    for (pod, why) in pods.iter().filter_map(|pod| Some((pod, members::why_pending(pod)?))) {
+    let older_pods =
+        pods.iter().filter(|pod| !pod.metadata.creation_timestamp.as_ref().is_some_and(is_recent));
+    for (pod, why) in older_pods.filter_map(|pod| Some((pod, members::why_pending(pod)?))) {
         add(&pod.name_any(), why, false);
     }
     for (why, members) in failed_queries(agents) {
@@ -89,6 +89,16 @@ pub(super) fn find(
     }
     found.sort_by_key(|finding| !finding.needs_attention);
     found
+}
+
+/// Every pod is pending at first, and every edit waits for the operator, so a short wait needs no advice.
+fn is_recent(time: &Time) -> bool {
+    Timestamp::now().duration_since(time.0) < SignedDuration::from_secs(30)
+}
+
+fn is_just_edited(cluster: &PostgresCluster) -> bool {
+    let edits = cluster.managed_fields().iter().filter(|it| it.subresource.as_deref() != Some("status"));
+    edits.filter_map(|it| it.time.as_ref()).any(is_recent)
 }
 
 /// Why queries of `spec.monitoring.queries` fail, and on which members.
