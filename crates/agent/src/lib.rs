@@ -22,6 +22,7 @@ mod databases;
 mod driver;
 #[cfg(test)]
 mod fixtures;
+mod member;
 pub mod peers;
 mod protocol_state;
 mod proxies;

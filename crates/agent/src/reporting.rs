@@ -4,7 +4,6 @@ mod api_request_metrics;
 pub(crate) mod cluster_status;
 pub(crate) mod event_sender;
 mod events;
-pub(crate) mod findings;
 pub mod http;
 mod init_progress;
 pub(crate) mod last_failover;

@@ -20,6 +20,9 @@ pub struct AgentStatus {
     pub decisions: Vec<AgentDecision>,
     /// What the agent's checks have found.
     pub findings: Value,
+    /// All warnings about the member, those that need attention first. Some are also in `findings`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub warnings: Vec<AgentWarning>,
     /// Whether the API server rejects the pod's token.
     pub pod_may_be_gone: bool,
     /// As in the member's entry of the cluster's status.
@@ -43,6 +46,16 @@ pub struct AgentStatus {
     /// The time since each peer was last heard. A peer that was never heard is missing.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub peer_silence_millis: Option<BTreeMap<String, u64>>,
+}
+
+/// Something that the user should know about a member.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct AgentWarning {
+    /// The name of a [`crate::health::Reason`]. It stays text, so that a reader can show one of a newer agent.
+    pub reason: String,
+    /// What the agent has found.
+    pub message: String,
 }
 
 /// A decision that the agent has made once, or several times in a row.

@@ -38,6 +38,17 @@ impl Level {
     }
 }
 
+/// How a member's warning gets into the cluster's conditions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Escalation {
+    /// It does not, so it affects neither the phase nor a health check.
+    None,
+    /// The agent adds it to the member's problem, which makes the cluster `Degraded`.
+    Problem(crate::ProblemCode),
+    /// This condition has its own source for the same matter, and is true meanwhile.
+    Condition(Kind),
+}
+
 fn status_text(status: Option<bool>) -> &'static str {
     status.map_or("Unknown", |status| if status { "True" } else { "False" })
 }

@@ -30,7 +30,8 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     wait_for_event(cluster, first, "DurabilityLowered").await?;
     let log = first.log(true);
     ensure!(
-        log.contains(r#"subscription \\\"lossy"#) && !log.contains(r#"subscription \\\"A copy"#),
+        log.contains(r#"subscription \"lossy\" in database"#)
+            && !log.contains(r#"subscription \"A copy\" in database"#),
         "a wrong warning"
     );
 

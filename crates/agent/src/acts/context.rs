@@ -31,12 +31,12 @@ use crate::configuration::cluster_config::{ClusterConfigWatch, PasswordSecrets};
 use crate::configuration::hba_secret;
 use crate::configuration::parameters::{Parameters, ValidationExtent, parse_user_parameters};
 use crate::databases::ManagedDatabases;
+use crate::member::findings::SharedFindings;
 use crate::peers::Channel;
 use crate::protocol_state::promise::PromiseStore;
 use crate::protocol_state::reader::ProtocolReader;
 use crate::protocol_state::record::RecordClient;
 use crate::proxies::Proxies;
-use crate::reporting::findings::SharedFindings;
 use crate::routes::route_drain::RouteDrain;
 use crate::server::local_server::LocalServer;
 

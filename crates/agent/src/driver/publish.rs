@@ -5,16 +5,18 @@
 use std::sync::Arc;
 
 use api::MemberSettings;
+use api::health::Reason;
 use ha::{Announcement, Decision, Instant, Postgres, ServerActionKind, View};
 
 use super::{Driver, image_change};
 use crate::acts::bootstrap::import;
 use crate::acts::shadow;
 use crate::acts::site;
+use crate::member::findings::Findings;
 use crate::peers::MemberNotes;
 use crate::protocol_state::reader::known_record;
-use crate::reporting::http::Findings;
-use crate::reporting::member_problem::{Failing, explain_rejected_connections};
+use crate::reporting::member_problem::Failure;
+use crate::reporting::member_problem::rejected_connections::explain_rejected_connections;
 use crate::reporting::reporter::Activity;
 
 impl Driver {
@@ -41,6 +43,9 @@ impl Driver {
             readers,
             self.routes.routed_proxies(),
         );
+        if known_record(view).is_some_and(|record| !record.names(&view.member)) {
+            self.context.findings.end_those_of_leader();
+        }
         let findings = self.context.findings.get();
         self.reporter.status.set_image_unchecked(self.context.image_check.is_pending());
         self.reporter.show_decision(view, decision, self.context.server.facts.get().replay);
@@ -57,7 +62,8 @@ impl Driver {
         self.reporter.show_backups(notes.backup.as_deref(), &context.backups.archiving);
         context.channel.note(notes.clone());
         let mut others = context.channel.notes();
-        explain_rejected_connections(view, &findings, &mut others);
+        let rejecting = explain_rejected_connections(view, &findings.many_savepoints, &mut others);
+        context.findings.set_all(Reason::ManySavepoints, rejecting);
         context.backups.archiving.update_duty(wanted, view, &announcement, &others);
         self.routes.set_notes(&view.member.name, notes, others);
         self.routes.observe_leader(view, decision, now);
@@ -65,7 +71,8 @@ impl Driver {
         let in_use = parameters.accepted.as_ref().unwrap_or(&wanted.postgres);
         self.reporter.status.set_derived_parameters(context.config.derived_parameters(&in_use.parameters));
         let has_good_parameters = parameters.proved.is_some();
-        self.reporter.send_warnings(&wanted.cluster.uid, &announcement, has_good_parameters, findings);
+        let due = context.findings.announce(now);
+        self.reporter.send_warnings(&wanted.cluster.uid, &announcement, has_good_parameters, &due);
         announcement
     }
 
@@ -105,11 +112,17 @@ impl Driver {
         let obstacle = obstacle.or_else(|| import::report::problem(&context.memory.import.borrow()));
         let obstacle = obstacle.as_deref().zip(self.act_slot.running_act());
         // A failure hides the reasons for which a member is not ready, and those matter more.
-        let proxy_port = findings.proxy_port.as_deref().filter(|_| self.reporter.is_ready());
+        let proxy_port =
+            findings.warnings.message(Reason::ProxyPortUnavailable).filter(|_| self.reporter.is_ready());
         let routes = self.routes.failure().filter(|_| self.reporter.is_ready());
         let shadow = shadow::report::describe(context, view, decision, now);
         if let Some(shadow) = &shadow {
-            self.reporter.show_shadow(&wanted.cluster.uid, shadow);
+            self.reporter.status.metrics().observe_shadow(
+                &shadow.pool,
+                shadow.is_streaming,
+                shadow.replayed_until,
+            );
+            context.findings.set(Reason::ReplayTimePassed, shadow.passed_time.clone());
         }
         let unsuitable_image = match &view.postgres {
             Postgres::Unknown { why } if context.server.lacks_programs_of(wanted.version) => {
@@ -123,14 +136,15 @@ impl Driver {
             size_field: context.config.size_field(),
             is_initialising: self.act_slot.busy_with() == Some(ServerActionKind::Initialise),
             progress: context.act_progress.text(),
+            // Only one failure is reported, because an earlier one here tends to cause the later ones.
             failing: obstacle
                 .map(|(why, act)| (act, why))
                 .or(self.act_slot.repeated_failure(now))
-                .map(|(act, why)| (Failing::Act(act), why))
-                .or(self.crash_loop.failure(now).map(|why| (Failing::Postgres, why)))
-                .or(unsuitable_image.map(|why| (Failing::Image, why)))
-                .or(proxy_port.map(|why| (Failing::ProxyPort, why)))
-                .or(routes.as_deref().map(|why| (Failing::Routes, why))),
+                .map(|(act, why)| Failure::of_operation(act.activity(), why))
+                .or(self.crash_loop.failure(now).map(Failure::of_postgres))
+                .or(unsuitable_image.map(|why| Failure::of_operation("starting PostgreSQL", why)))
+                .or(proxy_port.map(|why| Failure::of_operation("serving the session proxy", why)))
+                .or(routes.as_deref().map(|why| Failure::of_operation("writing to the API server", why))),
         };
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);
         notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);

@@ -9,6 +9,7 @@ use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use api::health::Reason;
 use listener::{ConnectionLimit, ConnectionSlot};
 use rustls::server::NoServerSessionStorage;
 use tokio::net::TcpStream;
@@ -22,7 +23,7 @@ use super::vanished::{self, Backends};
 use super::{Proxies, connection, hba_file};
 use crate::clock;
 use crate::configuration::cluster_config::{ClusterConfig, ClusterConfigWatch};
-use crate::reporting::findings::SharedFindings;
+use crate::member::findings::SharedFindings;
 
 const MAX_UNAUTHENTICATED: usize = 64;
 const MAX_AUTHENTICATED: usize = 128;
@@ -65,11 +66,11 @@ impl ProxyPort {
             let ended = self.clone().run_thread().await;
             self.proxies.heard.send_replace(HeardProxies::default());
             if let Err(error) = ended {
-                self.findings.update(|findings| findings.proxy_port = Some(format!("{error:#}")));
+                self.findings.set(Reason::ProxyPortUnavailable, Some(format!("{error:#}")));
                 sleep(RETRY_INTERVAL).await;
             }
             if !has_proxy(&config.borrow()) {
-                self.findings.update(|findings| findings.proxy_port = None);
+                self.findings.set(Reason::ProxyPortUnavailable, None);
             }
         }
     }
@@ -100,7 +101,7 @@ impl ProxyPort {
                 "cannot listen on port {port}; if a sidecar container uses that port, give it another one"
             )
         })?;
-        self.findings.update(|findings| findings.proxy_port = None);
+        self.findings.set(Reason::ProxyPortUnavailable, None);
         let tls = watch::Sender::new(None);
         let accept = async {
             let _ = tls.subscribe().wait_for(Option::is_some).await;

@@ -100,11 +100,9 @@ impl EventSender {
         self.send(cluster_uid, Severity::Warning, reason, "inspect", note);
     }
 
-    /// The action names the slot, because Events with the same reason and action are merged.
     pub(crate) fn send_slot_lost(&self, cluster_uid: &str, slot: &api::LogicalSlotStatus) {
         if let Some(note) = slot.describe_loss() {
-            let action = format!("inspect {}", slot.name);
-            self.send(cluster_uid, Severity::Warning, Reason::LogicalSlotLost, &action, note);
+            self.send(cluster_uid, Severity::Warning, Reason::LogicalSlotLost, "inspect", note);
         }
     }
 

@@ -13,7 +13,6 @@ mod server;
 mod statistics;
 mod status;
 
-pub use findings::{DivergedWal, Findings};
 pub use metrics::{AgentMetrics, RequestOutcome, Verb};
 pub use readiness::{Readiness, readiness};
 pub use server::serve;

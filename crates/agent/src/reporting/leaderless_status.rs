@@ -179,7 +179,8 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
 mod tests {
     use super::*;
     use crate::fixtures::{self, seconds};
-    use crate::reporting::http::Findings;
+    use crate::member::findings::Findings;
+    use crate::reporting::reporter::notes_of;
 
     fn notes(problem: &str) -> BTreeMap<MemberName, MemberNotes> {
         let notes = MemberNotes { problem: Some(problem.to_owned()), ..MemberNotes::default() };
@@ -262,7 +263,7 @@ mod tests {
     fn the_size_of_a_restore_reaches_the_status() {
         let findings = Findings { outgrown: Some(10), restore_bytes: Some(200), ..Findings::default() };
         let mut member = MemberStatus::default();
-        ReportedProblem::new(&own(&heard(&[], seconds(0))), &findings.notes(None)).write_to(&mut member);
+        ReportedProblem::new(&own(&heard(&[], seconds(0))), &notes_of(&findings, None)).write_to(&mut member);
         assert_eq!((member.outgrown, member.restore_bytes), (Some(10), Some(200)));
     }
 

@@ -1,31 +1,29 @@
 //! Builds the text that describes this member's problem. A condition of the PostgresCluster shows the text.
 //!
-//! The text has up to six parts:
+//! The text has up to five parts:
 //! - why the readiness probe fails (K7);
 //! - the reasons that the protocol gives for its decision;
 //! - the error of an act that keeps failing;
 //! - what keeps a shadow from receiving or replaying;
-//! - the warning about a nearly full volume;
-//! - the warning about collations with another version.
+//! - the warnings that the catalogue counts as problems, such as a nearly full volume.
 //!
 //! Problems that end within seconds are left out. The text is not updated if only its numbers change, because
 //! each update is a write to the API server (K19).
 
 pub(super) mod awaited_voters;
 pub(super) mod commit_stall;
+pub(crate) mod rejected_connections;
 pub(super) mod volume_fault;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::ProblemCode;
+use api::health::Escalation;
 use ha::wait_reasons::Awaited;
-use ha::{Decision, Instant, MemberName, Reason, View};
+use ha::{Decision, Instant, Reason};
 
-use crate::acts::act_slot::SlotAct;
-use crate::acts::upkeep::inspect::rejects_connections;
-use crate::peers::MemberNotes;
-use crate::reporting::http::{Findings, Readiness};
+use crate::member::findings::Warnings;
+use crate::reporting::http::Readiness;
 
 const REPORTED_AFTER: Duration = Duration::from_secs(10);
 /// The longest text that the schema of the PostgresCluster allows.
@@ -38,16 +36,23 @@ pub(crate) struct Problem {
     pub(crate) text: String,
 }
 
-/// What keeps failing.
+/// Something that keeps failing.
 #[derive(Debug, Clone, Copy)]
-pub(crate) enum Failing {
-    Act(SlotAct),
-    Postgres,
-    ProxyPort,
-    /// A slice or a label cannot be written.
-    Routes,
-    /// The image has no programs for the data's major version.
-    Image,
+pub(crate) struct Failure<'a> {
+    pub(crate) code: ProblemCode,
+    /// It fits into "… fails".
+    pub(crate) what: &'static str,
+    pub(crate) error: &'a str,
+}
+
+impl<'a> Failure<'a> {
+    pub(crate) fn of_operation(what: &'static str, error: &'a str) -> Self {
+        Self { code: ProblemCode::OperationFails, what, error }
+    }
+
+    pub(crate) fn of_postgres(error: &'a str) -> Self {
+        Self { code: ProblemCode::PostgresExits, what: "PostgreSQL", error }
+    }
 }
 
 /// The state of this member in one iteration of the main loop.
@@ -57,11 +62,9 @@ pub(crate) struct Symptoms<'a> {
     pub(crate) decision: &'a Decision,
     /// Whether the running act creates the cluster's first data directory.
     pub(crate) is_initialising: bool,
-    /// What keeps failing, and its error.
-    pub(crate) failing: Option<(Failing, &'a str)>,
-    /// The warning that the volume is nearly full.
-    pub(crate) volume: Option<&'a str>,
-    pub(crate) collations: Option<&'a str>,
+    pub(crate) failing: Option<Failure<'a>>,
+    /// The result of [`escalated_warnings`].
+    pub(crate) warnings: &'a [(ProblemCode, &'a str)],
     /// What keeps a shadow from receiving or replaying.
     pub(crate) of_shadow: Option<&'a Problem>,
 }
@@ -89,29 +92,21 @@ impl LastingProblem {
     }
 }
 
-/// A standby may reject connections because the leader has an open transaction with more than 64 savepoints.
-/// Only the leader can see such a transaction, so the leader names it in that standby's problem text (P29).
-pub(crate) fn explain_rejected_connections(
-    view: &View,
-    found: &Findings,
-    others: &mut BTreeMap<MemberName, MemberNotes>,
-) {
-    if found.many_savepoints.is_empty() {
-        return;
-    }
-    for (name, _) in view.peers.iter().filter(|(_, peer)| rejects_connections(&peer.announcement)) {
-        if let Some(problem) = others.get_mut(name).and_then(|notes| notes.problem.as_mut()) {
-            *problem = format!(
-                "{problem}; it does so until a transaction with more than 64 savepoints ends on the leader: {}",
-                found.many_savepoints.join(", ")
-            );
+/// Selects the warnings that are part of the member's problem, the gravest first.
+pub(super) fn escalated_warnings(warnings: &Warnings) -> Vec<(ProblemCode, &str)> {
+    let mut escalated = Vec::new();
+    for (reason, message) in warnings.by_level() {
+        if let Escalation::Problem(code) = reason.escalation() {
+            escalated.push((code, message));
         }
     }
+    escalated.sort_by_key(|(code, _)| *code);
+    escalated
 }
 
 fn describe(seen: Symptoms<'_>) -> Option<Problem> {
-    let Symptoms { readiness, decision, failing, volume, collations, of_shadow, is_initialising: _ } = seen;
-    let (mut parts, mut code) = (Vec::new(), volume.map(|_| ProblemCode::VolumeNearlyFull));
+    let Symptoms { readiness, decision, failing, warnings, of_shadow, is_initialising: _ } = seen;
+    let (mut parts, mut code) = (Vec::new(), None);
     if let Readiness::NotReady { why } = readiness {
         code = Some(ProblemCode::NotReady);
         if failing.is_none() {
@@ -125,19 +120,12 @@ fn describe(seen: Symptoms<'_>) -> Option<Problem> {
         code = Some(problem.code);
         parts.push(problem.text.clone());
     }
-    if let Some((failing, error)) = failing {
-        let (kind, what) = match failing {
-            Failing::Act(act) => (ProblemCode::OperationFails, act.activity()),
-            Failing::Postgres => (ProblemCode::PostgresExits, "PostgreSQL"),
-            Failing::Image => (ProblemCode::OperationFails, "starting PostgreSQL"),
-            Failing::Routes => (ProblemCode::OperationFails, "writing to the API server"),
-            Failing::ProxyPort => (ProblemCode::OperationFails, "serving the session proxy"),
-        };
-        code = Some(kind);
-        parts.push(format!("{what} fails: {error}"));
+    if let Some(failure) = failing {
+        code = Some(failure.code);
+        parts.push(format!("{} fails: {}", failure.what, failure.error));
     }
-    parts.extend(volume.into_iter().chain(collations).map(str::to_owned));
-    let code = code.or(collations.map(|_| ProblemCode::CollationsDiffer));
+    parts.extend(warnings.iter().map(|(_, message)| (*message).to_owned()));
+    let code = code.or(warnings.first().map(|(code, _)| *code));
     Some(Problem { code: code?, text: parts.join("; ").chars().take(MAX_CHARS).collect() })
 }
 
@@ -163,14 +151,16 @@ fn without_numbers(text: &str) -> impl Iterator<Item = String> {
 
 #[cfg(test)]
 mod tests {
-    use ha::{Lsn, ServerActionKind};
+    use ha::Lsn;
 
     use super::*;
-    use crate::fixtures::{self, seconds};
+    use crate::fixtures::seconds;
+    use crate::member::findings::SharedFindings;
 
-    const START: Failing = Failing::Act(SlotAct::Protocol(ServerActionKind::StartStandby));
-    const INITIALISE: Failing = Failing::Act(SlotAct::Protocol(ServerActionKind::Initialise));
-    const CLONE: Failing = Failing::Act(SlotAct::Protocol(ServerActionKind::Clone));
+    const START: &str = "starting as a standby";
+    const INITIALISE: &str = "creating the data directory";
+    const CLONE: &str = "cloning the leader";
+    const FULL: &[(ProblemCode, &str)] = &[(ProblemCode::VolumeNearlyFull, "nearly full")];
 
     fn not_ready(why: &str) -> Readiness {
         Readiness::NotReady { why: why.to_owned() }
@@ -187,38 +177,21 @@ mod tests {
             decision,
             is_initialising: false,
             failing: None,
-            volume: None,
-            collations: None,
+            warnings: &[],
             of_shadow: None,
         }
     }
 
     fn observe_failure(
         problem: &mut LastingProblem,
-        act: Failing,
+        act: &'static str,
         error: &str,
         second: u64,
     ) -> Option<String> {
         let (ready, decision) = (Readiness::Ready, Decision::default());
-        let symptoms = Symptoms { failing: Some((act, error)), ..symptoms_of(&ready, &decision) };
+        let symptoms =
+            Symptoms { failing: Some(Failure::of_operation(act, error)), ..symptoms_of(&ready, &decision) };
         problem.observe(symptoms, seconds(second)).map(|it| it.text)
-    }
-
-    #[test]
-    fn p29_the_leader_names_the_transaction_that_keeps_a_standby_closed() {
-        let mut view = fixtures::view(fixtures::record(0, 1), fixtures::primary(ha::Gate::Open));
-        let peer = |number, condition| {
-            fixtures::peer(number, |said| {
-                (said.condition, said.timeline) = (condition, Some(ha::Timeline(1)));
-            })
-        };
-        view.peers = [peer(1, ha::Condition::Starting), peer(2, ha::Condition::Stopped)].into();
-        let notes = MemberNotes { problem: Some("not ready".to_owned()), ..MemberNotes::default() };
-        let mut others = view.peers.keys().map(|name| (name.clone(), notes.clone())).collect();
-        let found = Findings { many_savepoints: vec!["process 42".to_owned()], ..Findings::default() };
-        explain_rejected_connections(&view, &found, &mut others);
-        let named = others.into_values().map(|notes| notes.problem.unwrap().ends_with("leader: process 42"));
-        assert_eq!(named.collect::<Vec<_>>(), [true, false]);
     }
 
     #[test]
@@ -234,19 +207,32 @@ mod tests {
     #[test]
     fn the_code_names_the_gravest_part_of_a_problem() {
         let (stopped, decision) = (not_ready("PostgreSQL is stopped"), Decision::default());
-        let code = |readiness, failing: Option<Failing>| {
-            let (failing, volume) = (failing.zip(Some("no disk")), Some("nearly full"));
-            describe(Symptoms { failing, volume, ..symptoms_of(readiness, &decision) }).unwrap().code
+        let code = |readiness, failing: Option<Failure<'static>>| {
+            describe(Symptoms { failing, warnings: FULL, ..symptoms_of(readiness, &decision) }).unwrap().code
         };
         assert_eq!(code(&Readiness::Ready, None), ProblemCode::VolumeNearlyFull);
         assert_eq!(code(&stopped, None), ProblemCode::NotReady);
-        assert_eq!(code(&stopped, Some(CLONE)), ProblemCode::OperationFails);
-        assert_eq!(code(&stopped, Some(Failing::Postgres)), ProblemCode::PostgresExits);
-        let serving = Symptoms { collations: Some("differ"), ..symptoms_of(&Readiness::Ready, &decision) };
         assert_eq!(
-            describe(serving),
-            Some(Problem { code: ProblemCode::CollationsDiffer, text: "differ".to_owned() })
+            code(&stopped, Some(Failure::of_operation(CLONE, "no disk"))),
+            ProblemCode::OperationFails
         );
+        assert_eq!(code(&stopped, Some(Failure::of_postgres("no disk"))), ProblemCode::PostgresExits);
+    }
+
+    #[test]
+    fn only_some_warnings_are_a_problem() {
+        use api::health::Reason::{CollationsDiffer, DurabilityLowered, VolumeNearlyFull};
+        let (findings, ready, decision) = (SharedFindings::default(), Readiness::Ready, Decision::default());
+        let add = |reason, message: &str| {
+            findings.set(reason, Some(message.to_owned()));
+            let found = findings.get();
+            let warnings = escalated_warnings(&found.warnings);
+            describe(Symptoms { warnings: &warnings, ..symptoms_of(&ready, &decision) })
+        };
+        let problem = |code, text: &str| Some(Problem { code, text: text.to_owned() });
+        assert_eq!(add(DurabilityLowered, "lowered"), None);
+        assert_eq!(add(CollationsDiffer, "differ"), problem(ProblemCode::CollationsDiffer, "differ"));
+        assert_eq!(add(VolumeNearlyFull, "full"), problem(ProblemCode::VolumeNearlyFull, "full; differ"));
     }
 
     #[test]
@@ -276,7 +262,7 @@ mod tests {
         let mut text = None;
         for second in 0..=10 {
             let (readiness, decision) = &states[second % 2];
-            let failing = Some((START, "PostgreSQL does not start: no such library"));
+            let failing = Some(Failure::of_operation(START, "PostgreSQL does not start: no such library"));
             text = problem
                 .observe(Symptoms { failing, ..symptoms_of(readiness, decision) }, seconds(second as u64))
                 .map(|it| it.text);
@@ -295,8 +281,10 @@ mod tests {
         for second in 0..60 {
             assert_eq!(problem.observe(symptoms_of(&readiness, &forming), seconds(second)), None);
         }
-        let failing =
-            Symptoms { failing: Some((INITIALISE, "no such locale")), ..symptoms_of(&readiness, &forming) };
+        let failing = Symptoms {
+            failing: Some(Failure::of_operation(INITIALISE, "no such locale")),
+            ..symptoms_of(&readiness, &forming)
+        };
         problem.observe(failing, seconds(60));
         let text = problem.observe(failing, seconds(70)).map(|it| it.text);
         assert_eq!(text.as_deref(), Some("creating the data directory fails: no such locale"));
@@ -328,7 +316,7 @@ mod tests {
         let text = observe_failure(&mut problem, CLONE, "process 2 ended", 20);
         assert_eq!(text.as_deref(), Some("cloning the leader fails: process 1 ended"));
         let (ready, decision) = (Readiness::Ready, Decision::default());
-        let full = Symptoms { volume: Some("nearly full"), ..symptoms_of(&ready, &decision) };
+        let full = Symptoms { warnings: FULL, ..symptoms_of(&ready, &decision) };
         problem.observe(full, seconds(21));
         assert_eq!(problem.observe(full, seconds(31)).unwrap().text, "nearly full");
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use api::health::Reason;
 use api::{BackupStatus, LogicalSlotStatus, MemberSettings};
 use ha::{Announcement, Decision, Instant, View};
 use postgres::replication::logical_slots::SlotInventory;
@@ -9,16 +10,21 @@ use postgres::replication::logical_slots::SlotInventory;
 use super::cluster_status::logical_slots::{self, ReportedSlots};
 use super::event_sender::EventSender;
 use super::events::ReportedEvents;
-use super::http::{Findings, StatusHandle};
+use super::http::StatusHandle;
 use super::init_progress::InitProgress;
 use super::long_recovery::LongRecovery;
 use super::member_problem::commit_stall::CommitStall;
-use super::member_problem::{Failing, LastingProblem, Problem, Symptoms, awaited_voters, volume_fault};
+use super::member_problem::{
+    Failure, LastingProblem, Problem, Symptoms, awaited_voters, escalated_warnings, volume_fault,
+};
 use crate::acts::act_slot::EndedAct;
-use crate::acts::shadow::report::ShadowReport;
 use crate::backups::archive_state::Archiving;
+use crate::member::findings::{DivergedWal, Findings};
 use crate::peers::MemberNotes;
 use crate::server::server_facts::ReplayState;
+
+/// The CRD's schema allows this many directories of diverged WAL in a member's status.
+const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
 pub(crate) struct Reporter {
     pub(crate) status: StatusHandle,
@@ -37,8 +43,7 @@ pub(crate) struct Activity<'a> {
     /// Whether the running act creates the cluster's first data directory.
     pub(crate) is_initialising: bool,
     pub(crate) progress: Option<String>,
-    /// What keeps failing, and its error.
-    pub(crate) failing: Option<(Failing, &'a str)>,
+    pub(crate) failing: Option<Failure<'a>>,
     /// What keeps a shadow from receiving or replaying.
     pub(crate) of_shadow: Option<&'a Problem>,
     /// For how long the volume has completed no write.
@@ -72,11 +77,6 @@ impl Reporter {
         self.status
             .metrics()
             .observe_backups(backups, archived_until, |repository: &str| archiving.lag(repository));
-    }
-
-    pub(crate) fn show_shadow(&mut self, cluster_uid: &str, shadow: &ShadowReport) {
-        self.status.metrics().observe_shadow(&shadow.pool, shadow.is_streaming, shadow.replayed_until);
-        self.reported_events.report_passed_time(&self.event_sender, cluster_uid, shadow.passed_time.as_ref());
     }
 
     /// Sets the metrics of the logical slots, warns of new losses, and returns the slots for the cluster's status.
@@ -115,16 +115,9 @@ impl Reporter {
     ) -> MemberNotes {
         let Activity { is_initialising, progress, failing, of_shadow, volume_silence, size_field } = activity;
         let readiness = self.status.readiness();
-        let (volume, collations) = (findings.volume.as_deref(), findings.collations.as_deref());
-        let seen = Symptoms {
-            readiness: &readiness,
-            decision,
-            is_initialising,
-            failing,
-            volume,
-            collations,
-            of_shadow,
-        };
+        let warnings = &escalated_warnings(&findings.warnings);
+        let seen =
+            Symptoms { readiness: &readiness, decision, is_initialising, failing, warnings, of_shadow };
         self.status.metrics().observe_commit_stall(self.commit_stall.observe(&view.postgres, now));
         let is_underway = !readiness.is_ready() && failing.is_none();
         let awaited = awaited_voters::find(decision);
@@ -137,19 +130,19 @@ impl Reporter {
         let notes = MemberNotes {
             progress: self.init_progress.observe(progress, now),
             recovering: self.long_recovery.observe(&view.postgres, is_underway, now),
-            ..findings.notes(volume_fault::add_to(problem, view, fault, volume_silence, &size_field))
+            ..notes_of(findings, volume_fault::add_to(problem, view, fault, volume_silence, &size_field))
         };
         self.status.set_problem(&notes);
         notes
     }
 
-    /// Sends an Event for each warning that is new.
+    /// Sends an Event for each of the `due` warnings, and for a new refusal of parameters.
     pub(crate) fn send_warnings(
         &mut self,
         cluster_uid: &str,
         announced: &Announcement,
         has_good_parameters: bool,
-        findings: Findings,
+        due: &[(Reason, String)],
     ) {
         let (events, sender) = (&mut self.reported_events, &self.event_sender);
         events.report_refused_parameters(
@@ -158,7 +151,9 @@ impl Reporter {
             announced.parameters_refused.as_ref(),
             has_good_parameters,
         );
-        events.report_findings(sender, cluster_uid, findings);
+        for (reason, message) in due {
+            sender.send_warning(cluster_uid, *reason, message);
+        }
     }
 
     pub(crate) fn report_ended_act(&self, ended: &EndedAct, wanted: Option<&MemberSettings>) {
@@ -186,5 +181,23 @@ impl Reporter {
                 );
             }
         }
+    }
+}
+
+/// Selects the findings to send to the peers. The leader copies them into the PostgresCluster's status.
+pub(super) fn notes_of(findings: &Findings, problem: Option<Problem>) -> MemberNotes {
+    let kept = |kept: &DivergedWal| api::KeptWal {
+        path: kept.path.clone(),
+        bytes: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
+    };
+    MemberNotes {
+        diverged_wal: findings.diverged_wal.iter().take(MAX_DIVERGED_WAL_ENTRIES).map(kept).collect(),
+        problem_code: problem.as_ref().map(|problem| problem.code),
+        problem: problem.map(|problem| problem.text),
+        passwords_differ: findings.warnings.message(Reason::PasswordsDiffer).map(str::to_owned),
+        used_bytes: findings.used_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
+        outgrown: findings.outgrown.and_then(|bytes| i64::try_from(bytes).ok()),
+        restore_bytes: findings.restore_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
+        ..MemberNotes::default()
     }
 }

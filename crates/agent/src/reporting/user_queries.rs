@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, anyhow, ensure};
 use api::MemberSettings;
+use api::health::Reason;
 use ha::Gate;
 use k8s_openapi::api::core::v1::ConfigMap;
 use kubernetes::watch::{Lookup, Watch, WatchClient};
@@ -20,9 +21,9 @@ use postgres::{Layout, Session, catalog::roles};
 use tokio::time::Instant;
 
 use self::definitions::Definition;
-use super::findings::SharedFindings;
 use super::http::{StatusHandle, write_series};
 use crate::configuration::cluster_config::ClusterConfigWatch;
+use crate::member::findings::SharedFindings;
 use crate::server::local_server::LocalServer;
 
 const INTERVAL: Duration = Duration::from_secs(15);
@@ -86,7 +87,8 @@ impl UserQueries {
                     (name.clone(), maps.remove(name).unwrap_or_else(start))
                 })
                 .collect();
-            last = match settings.filter(|_| self.server.facts.get().gate == Gate::Open) {
+            let is_skipped = settings.is_some() && self.server.facts.get().gate != Gate::Open;
+            last = match settings.filter(|_| !is_skipped) {
                 Some(settings) => {
                     let round =
                         run_round(&self.server.layout, read_definitions(&settings, &maps), last.answers);
@@ -99,8 +101,11 @@ impl UserQueries {
                 .set_user_metrics(last.answers.iter().map(|it| it.text.as_str()).collect::<String>().into());
             // One round may fail because of a restart, or because a ConfigMap or the role has not arrived yet.
             let lasting = last.failures.iter().filter(|it| had_failed.contains(&it.subject));
-            let lasting = lasting.map(|it| it.text.clone()).collect();
-            self.findings.update(|findings| findings.failed_queries = lasting);
+            let lasting: Vec<_> = lasting.map(|it| it.text.clone()).collect();
+            let has_succeeded = !is_skipped && last.failures.is_empty();
+            if has_succeeded || !lasting.is_empty() {
+                self.findings.set_all(Reason::MonitoringQueryFailed, lasting);
+            }
             tokio::time::sleep(INTERVAL).await;
         }
     }

@@ -6,11 +6,12 @@ use std::fmt::Write as _;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::health::Reason;
 use postgres::command::stall::pause_after;
 use postgres::files::volume::{VolumeSpace, VolumeUsage};
 
-use super::findings::SharedFindings;
 use super::space_need::SpaceNeed;
+use crate::member::findings::SharedFindings;
 use crate::server::local_server::LocalServer;
 
 const MEASURE_INTERVAL: Duration = Duration::from_secs(10);
@@ -34,12 +35,16 @@ pub(crate) fn start(server: Arc<LocalServer>, findings: SharedFindings) {
                 };
                 let restore_bytes =
                     Some(server.volume.expected_bytes()).filter(|bytes| *bytes > 0 && outgrown.is_some());
+                if outgrown != findings.get().outgrown {
+                    tracing::info!(outgrown, "the member's need for a larger volume has changed");
+                }
                 findings.update(|findings| {
                     findings.outgrown = outgrown;
                     findings.restore_bytes = restore_bytes;
                 });
             }
-            findings.set_used_bytes(need.used_bytes(&server).await);
+            let used_bytes = need.used_bytes(&server).await;
+            findings.update(|findings| findings.used_bytes = used_bytes);
             let least = growing_size.map_or(MEASURE_INTERVAL, |_| GROWTH_INTERVAL);
             tokio::time::sleep(pause_after(began.elapsed(), least..=least * 6)).await;
         }
@@ -59,9 +64,7 @@ async fn update_warning(
 ) -> Option<u64> {
     let reserve = server.retention().map_or(0, postgres::settings::WalRetention::reserve);
     if !is_short(space, reserve, warned.is_some()) {
-        if warned.is_some() {
-            findings.update(|findings| findings.volume = None);
-        }
+        findings.set(Reason::VolumeNearlyFull, None);
         return None;
     }
     if let Some(then) = warned
@@ -74,7 +77,7 @@ async fn update_warning(
         tracing::warn!(error = telemetry::report(error), "the usage of the volume could not be measured");
     });
     let text = warning(space, usage.ok(), &server.size_field());
-    findings.update(|findings| findings.volume = Some(text));
+    findings.set(Reason::VolumeNearlyFull, Some(text));
     Some(space.free)
 }
 

@@ -22,7 +22,7 @@ pub enum RefusalCode {
 }
 
 /// The kind of a member's problem. If it has several, this is the one that comes first here.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ProblemCode {
     /// The leader does not hear the member's agent.
     NotHeard,

@@ -2,10 +2,12 @@
 //!
 //! Reasons are a bounded set because metrics and alerts use them as labels. To add one, write a variant with a
 //! comment, which becomes its entry in the reference. If it is harmless, also name it in [`Reason::level`].
+//! For a member's warning, also see [`Reason::is_of_leader`] and [`Reason::escalation`].
 
 use serde::{Deserialize, Serialize};
 
-use super::Level;
+use super::{Escalation, Kind, Level};
+use crate::ProblemCode;
 
 /// The reason of a condition or an Event. Users see the name of the variant.
 #[derive(
@@ -267,7 +269,7 @@ pub enum Reason {
     DatabaseUnusable,
     /// The restored data uses an extension whose module did not load.
     ModulesMissing,
-    /// The data was restored into an image in which a collation has another version.
+    /// A member serves, or the data was restored, with an image in which a collation has another version.
     CollationsDiffer,
     /// The restore into a temporary cluster and all checks succeeded.
     RestoreDrillPassed,
@@ -349,6 +351,8 @@ pub enum Reason {
     NotAccepting,
     /// The WAL receiver of a standby was stuck, and was told to end.
     WalReceiverStuck,
+    /// A standby rejects connections until a transaction with more than 64 savepoints ends on the primary.
+    ManySavepoints,
 
     // The values of `ObstacleCode` that are not listed above.
     /// Of `UpgradeBlocked`: the new version does not accept the roles, schemas or settings.
@@ -433,6 +437,9 @@ impl Reason {
             | Self::ChangedLater
             | Self::OriginUnknown
             | Self::RevisionUnknown
+            | Self::DurabilityLowered
+            | Self::MonitoringQueryFailed
+            | Self::ReplayTimePassed
             | Self::VersionTooOld => Level::Note,
             _ => Level::Attention,
         }
@@ -441,6 +448,23 @@ impl Reason {
     /// Whether a condition with this reason has a warning in its message, although its status is the good one.
     pub fn warns_while_good(self) -> bool {
         matches!(self, Self::AcceptedWithWarnings | Self::HostsNotCovered)
+    }
+
+    /// Whether only the leader can have a warning with this reason. It ends when the member stops leading.
+    pub fn is_of_leader(self) -> bool {
+        matches!(self, Self::DurabilityLowered | Self::PasswordsDiffer | Self::ManySavepoints)
+    }
+
+    /// How a member's warning with this reason gets into the cluster's conditions.
+    pub fn escalation(self) -> Escalation {
+        match self {
+            Self::VolumeNearlyFull => Escalation::Problem(ProblemCode::VolumeNearlyFull),
+            Self::CollationsDiffer => Escalation::Problem(ProblemCode::CollationsDiffer),
+            Self::PasswordsDiffer => Escalation::Condition(Kind::PasswordsDiffer),
+            Self::DivergedWalKept => Escalation::Condition(Kind::DivergedMember),
+            Self::ProxyPortUnavailable | Self::ManySavepoints => Escalation::Condition(Kind::Degraded),
+            _ => Escalation::None,
+        }
     }
 
     /// The name in conditions and Events.

@@ -6,6 +6,7 @@ use std::env::consts::ARCH;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::health::Reason;
 use api::settings::ClusterIdentity;
 use api::{PostgresClusterStatus, RefusedImage};
 use ha::{Gate, MemberName};
@@ -90,9 +91,10 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
     let cause =
         change.as_ref().map(ToString::to_string).or(unportable).or_else(|| describe_unreadable(&survey));
     let warning = cause.as_ref().map(|cause| format!("{cause}; follow docs/reference/collations.md"));
-    if (is_complete || warning.is_some()) && warning != context.findings.get().collations {
+    let is_news = warning.as_deref() != context.findings.get().warnings.message(Reason::CollationsDiffer);
+    if (is_complete || warning.is_some()) && is_news {
         tracing::info!(?change, "compared the collations with the catalog");
-        context.findings.update(|findings| findings.collations = warning);
+        context.findings.set(Reason::CollationsDiffer, warning);
     }
     let note = CollationNote::load(layout).await;
     let mut versions = note.versions.clone();

@@ -6,7 +6,7 @@ use std::time::Duration;
 use postgres::wal::diverged_wal::summary::Summary;
 use postgres::wal::diverged_wal::{self, KeptDirectory};
 
-use crate::reporting::findings::SharedFindings;
+use crate::member::findings::SharedFindings;
 use crate::server::local_server::LocalServer;
 
 const LIST_INTERVAL: Duration = Duration::from_secs(2);

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use api::PostgresClusterStatus;
+use api::health::Reason;
 use api::settings::ClusterIdentity;
 use api::site::{SiteOrder, SiteStatus};
 use futures::future::join_all;
@@ -106,7 +107,8 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
     let measured = *context.site.measurements.borrow();
     let mut libraries = settings.postgres.shared_preload_libraries.clone();
     libraries.sort();
-    let collations = if context.findings.get().collations.is_some() { "changed" } else { "unchanged" };
+    let have_changed = context.findings.get().warnings.message(Reason::CollationsDiffer).is_some();
+    let collations = if have_changed { "changed" } else { "unchanged" };
     let profile = [
         ("version", settings.version.to_string()),
         ("logicalReplication.enabled", settings.logical_replication.to_string()),

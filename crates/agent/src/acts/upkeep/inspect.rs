@@ -9,7 +9,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use ha::{Announcement, Condition, Names};
+use api::health::Reason;
+use ha::Names;
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
 use postgres::server::subtransactions::find_overflowed;
@@ -21,7 +22,7 @@ use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
 use crate::acts::shadow::is_shadow;
-use crate::reporting::findings::list_diverged_wal;
+use crate::reporting::member_problem::rejected_connections::rejects_connections;
 use crate::server::faults::pages::look_for_damage;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -35,7 +36,6 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let session = context.server.session().await?;
     let is_standby = in_recovery(&session).await?;
     look_for_damage(&context.server, &session).await?;
-    let mut foreign_settings = Vec::new();
     // Skip the check of `postgresql.auto.conf` until its expected content is known. An agent that has just
     // restarted does not yet know a standby's upstream or a primary's `synchronous_standby_names`.
     let known = if is_standby {
@@ -44,6 +44,7 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         facts.names != Names::Unknown
     };
     if known {
+        let mut foreign_settings = Vec::new();
         let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
         let path = context.server.layout.data().join("postgresql.auto.conf");
         let actual = tokio::fs::read_to_string(&path).await.context("reading postgresql.auto.conf")?;
@@ -68,8 +69,12 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         let keys: Vec<&str> = expected.keys().copied().collect();
         let found = in_use(&fresh, &keys).await?;
         // Skip the comparison if an act has changed the server meanwhile: values may differ briefly.
-        if context.server.facts.get() == facts {
+        let is_comparable = context.server.facts.get() == facts;
+        if is_comparable {
             foreign_settings.extend(differing_values(&expected, &found));
+        }
+        if is_comparable || !foreign_settings.is_empty() {
+            context.findings.set_all(Reason::SettingsChanged, foreign_settings);
         }
     }
     if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
@@ -79,27 +84,15 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
         context.parameters.update(|state| state.given = None);
     }
     let lowered = if is_standby { Vec::new() } else { lowered_synchronous_commit(&session).await? };
+    context.findings.set_all(Reason::DurabilityLowered, lowered.iter().map(ToString::to_string));
     let passwords_differ =
         if is_standby { None } else { describe_password_differences(context, &session).await? };
+    context.findings.set(Reason::PasswordsDiffer, passwords_differ);
     let is_rejecting = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
     let many_savepoints =
         if is_rejecting && !is_standby { find_overflowed(&session).await? } else { Vec::new() };
-    let diverged_wal = list_diverged_wal(&context.server.layout).await?;
-    context.findings.update(|findings| {
-        findings.lowered_durability = lowered.iter().map(ToString::to_string).collect();
-        findings.foreign_settings = foreign_settings;
-        findings.many_savepoints = many_savepoints;
-        findings.passwords_differ = passwords_differ;
-        findings.diverged_wal = diverged_wal;
-    });
-    Ok(())
-}
-
-/// Whether the sender is a standby that runs but rejects connections. Such a standby announces `Starting`
-/// together with its timeline. A server that is merely starting up announces `Starting` too, but without a
-/// timeline (P29).
-pub(crate) fn rejects_connections(announced: &Announcement) -> bool {
-    announced.condition == Condition::Starting && announced.timeline.is_some()
+    context.findings.update(|findings| findings.many_savepoints = many_savepoints);
+    context.findings.update_diverged_wal(&context.server.layout).await
 }
 
 fn changed_parameters(actual: &str, rendered: &str) -> Vec<String> {

@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use anyhow::Context as _;
+use api::health::Reason;
 use api::names;
 use postgres::Session;
 use postgres::catalog::passwords::{Account, Difference, StoredPassword, apply};
@@ -36,7 +37,7 @@ pub(crate) async fn apply_secrets(context: &Context) -> anyhow::Result<()> {
         }
     }
     let differ = describe_password_differences(context, &session).await?;
-    context.findings.update(|findings| findings.passwords_differ = differ);
+    context.findings.set(Reason::PasswordsDiffer, differ);
     *context.memory.compared_secrets.lock() = Some((run, secrets));
     Ok(())
 }

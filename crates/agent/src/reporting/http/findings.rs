@@ -1,77 +1,85 @@
-//! Problems that a user may have to correct. All are shown in `/status`. Most are also reported once as an
-//! Event, and some have a metric.
+//! Puts the findings into the page `/status`.
 
+use api::agent_status::AgentWarning;
+use api::health::Reason;
 use serde::Serialize;
 
-use crate::peers::MemberNotes;
-use crate::reporting::member_problem::Problem;
+use crate::member::findings::{DivergedWal, Findings, Warnings};
 
-/// The CRD's schema allows this many directories of diverged WAL in a member's status.
-const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
-
-/// The problems that the agent's periodic checks last found.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
+/// The key `findings`. A new warning needs no field here, because the key `warnings` lists all of them.
+#[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
-pub struct Findings {
-    /// The leader only: roles and databases whose commits are less durable than the cluster promises (P15).
-    pub lowered_durability: Vec<String>,
-    /// The protocol's PostgreSQL parameters that `ALTER SYSTEM` changed or that have unexpected values (P15).
-    pub foreign_settings: Vec<String>,
-    /// The leader only: transactions with so many savepoints that a standby rejects connections (P29).
-    pub many_savepoints: Vec<String>,
-    /// The leader only: a message about each Secret whose password does not work, with the cause and the fix.
-    pub passwords_differ: Option<String>,
-    /// Diverged WAL that the agent saved before a rewind or clone. Only the user deletes it (§4 step 10).
-    pub diverged_wal: Vec<DivergedWal>,
-    /// Set while the volume is nearly full: a message that says what uses the space and what to do.
-    pub volume: Option<String>,
-    /// With `storage.autoGrow`: the size of the volume in bytes, while the member needs a larger one.
+pub(super) struct NamedFindings<'a> {
+    lowered_durability: Vec<&'a str>,
+    foreign_settings: Vec<&'a str>,
+    many_savepoints: &'a [String],
+    passwords_differ: Option<&'a str>,
+    diverged_wal: &'a [DivergedWal],
+    volume: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub outgrown: Option<u64>,
-    /// With `outgrown`: the size of the backup that the member restores.
+    outgrown: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub restore_bytes: Option<u64>,
-    /// The bytes on the volume, while the operator asks for them.
-    #[serde(skip)]
-    pub used_bytes: Option<u64>,
-    /// A message for each of the user's queries, or files of queries, that fails. The plugin's `status` shows them.
+    restore_bytes: Option<u64>,
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub failed_queries: Vec<String>,
-    /// The collations that have another version in the image than in the catalog, and their indexes.
+    failed_queries: Vec<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub collations: Option<String>,
-    /// Why the agent cannot listen for session proxies.
+    collations: Option<&'a str>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    pub proxy_port: Option<String>,
+    proxy_port: Option<&'a str>,
 }
 
-impl Findings {
-    /// Selects the findings to send to the peers. The leader copies them into the PostgresCluster's status.
-    pub(crate) fn notes(&self, problem: Option<Problem>) -> MemberNotes {
-        let kept = |kept: &DivergedWal| api::KeptWal {
-            path: kept.path.clone(),
-            bytes: i64::try_from(kept.bytes).unwrap_or(i64::MAX),
-        };
-        MemberNotes {
-            diverged_wal: self.diverged_wal.iter().take(MAX_DIVERGED_WAL_ENTRIES).map(kept).collect(),
-            problem_code: problem.as_ref().map(|problem| problem.code),
-            problem: problem.map(|problem| problem.text),
-            passwords_differ: self.passwords_differ.clone(),
-            used_bytes: self.used_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
-            outgrown: self.outgrown.and_then(|bytes| i64::try_from(bytes).ok()),
-            restore_bytes: self.restore_bytes.and_then(|bytes| i64::try_from(bytes).ok()),
-            ..MemberNotes::default()
+impl<'a> NamedFindings<'a> {
+    pub(super) fn of(findings: &'a Findings) -> Self {
+        let warnings = &findings.warnings;
+        Self {
+            lowered_durability: warnings.messages(Reason::DurabilityLowered).collect(),
+            foreign_settings: warnings.messages(Reason::SettingsChanged).collect(),
+            many_savepoints: &findings.many_savepoints,
+            passwords_differ: warnings.message(Reason::PasswordsDiffer),
+            diverged_wal: &findings.diverged_wal,
+            volume: warnings.message(Reason::VolumeNearlyFull),
+            outgrown: findings.outgrown,
+            restore_bytes: findings.restore_bytes,
+            failed_queries: warnings.messages(Reason::MonitoringQueryFailed).collect(),
+            collations: warnings.message(Reason::CollationsDiffer),
+            proxy_port: warnings.message(Reason::ProxyPortUnavailable),
         }
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "camelCase")]
-pub struct DivergedWal {
-    pub path: String,
-    pub bytes: u64,
-    /// Where this WAL diverged from the leader's, if known.
-    pub fork: Option<String>,
-    /// Whether the directory holds all the diverged WAL, or `None` if that is unknown.
-    pub complete: Option<bool>,
+/// The key `warnings`.
+pub(super) fn list_warnings(warnings: &Warnings) -> Vec<AgentWarning> {
+    let all = warnings.by_level().into_iter();
+    all.map(|(reason, message)| AgentWarning { reason: reason.to_string(), message: message.to_owned() })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::member::findings::SharedFindings;
+    use crate::reporting::http::StatusHandle;
+
+    #[test]
+    fn a_warning_is_in_the_page_and_in_the_metrics_until_it_ends() {
+        const GAUGE: &str = r#"matriarch_agent_warnings{reason="DurabilityLowered"} 1"#;
+        let (findings, status) = (SharedFindings::default(), StatusHandle::default());
+        findings.set(Reason::DurabilityLowered, Some("why".to_owned()));
+        status.set_findings(&findings.get());
+        let (page, metrics) = (status.document(), status.metrics().text().unwrap());
+        assert_eq!(page["warnings"], json!([{"reason": "DurabilityLowered", "message": "why"}]));
+        let named = json!({
+            "loweredDurability": ["why"], "foreignSettings": [], "manySavepoints": [], "passwordsDiffer": null,
+            "divergedWal": [], "volume": null,
+        });
+        assert_eq!(page["findings"], named);
+        assert!(metrics.contains(GAUGE) && metrics.contains("agent_durability_lowered 1"), "{metrics}");
+
+        findings.set(Reason::DurabilityLowered, None);
+        status.set_findings(&findings.get());
+        assert!(status.document().get("warnings").is_none());
+        assert!(!status.metrics().text().unwrap().contains("DurabilityLowered"));
+    }
 }

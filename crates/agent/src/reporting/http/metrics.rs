@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use api::health::Reason;
 use api::{BackupStatus, LogicalSlotStatus};
 use ha::{Gate, Lsn, MemberName, Postgres, RecordView, View};
 use jiff::Timestamp;
@@ -14,7 +15,7 @@ use prometheus_client::encoding::{EncodeLabelSet, EncodeLabelValue};
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use telemetry::metrics::MetricsRegistry;
 
-use super::findings::Findings;
+use crate::member::findings::Findings;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, EncodeLabelValue)]
 pub enum Verb {
@@ -120,6 +121,7 @@ pub struct AgentMetrics {
     /// The members for which `awaited` currently has a value.
     shown_awaited: Arc<Mutex<Vec<MemberName>>>,
     peers: Gauge,
+    warnings: Family<OneLabel, Gauge>,
     lowered: Gauge,
     foreign: Gauge,
     diverged: Gauge,
@@ -166,6 +168,7 @@ impl Default for AgentMetrics {
             shown_awaited: Arc::default(),
             peers: metrics
                 .gauge("peers_heard", "members heard on the peer channel within the detection time"),
+            warnings: metrics.gauge("warnings", "by reason: how many warnings this member has"),
             lowered: metrics.gauge(
                 "durability_lowered",
                 "the leader: roles, databases and subscriptions whose commits a failover can lose",
@@ -346,10 +349,18 @@ impl AgentMetrics {
         self.registry.text()
     }
 
-    pub(super) fn observe_findings(&self, findings: &Findings) {
-        self.lowered.set(signed(findings.lowered_durability.len()));
-        self.failed_queries.set(signed(findings.failed_queries.len()));
-        self.foreign.set(signed(findings.foreign_settings.len()));
+    pub(super) fn observe_findings(&self, before: &Findings, findings: &Findings) {
+        let count = |reason| signed(findings.warnings.messages(reason).count());
+        let label = |reason: Reason| [("reason", reason.to_string())];
+        for ended in before.warnings.reasons().filter(|reason| count(*reason) == 0) {
+            self.warnings.remove(&label(ended));
+        }
+        for reason in findings.warnings.reasons() {
+            self.warnings.get_or_create(&label(reason)).set(count(reason));
+        }
+        self.lowered.set(count(Reason::DurabilityLowered));
+        self.failed_queries.set(count(Reason::MonitoringQueryFailed));
+        self.foreign.set(count(Reason::SettingsChanged));
         self.diverged.set(signed(findings.diverged_wal.iter().map(|kept| kept.bytes).sum::<u64>()));
     }
 

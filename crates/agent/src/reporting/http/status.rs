@@ -9,12 +9,13 @@ use ha::{Decision, Instant, Reason, View};
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::findings::Findings;
+use super::findings::{NamedFindings, list_warnings};
 use super::first_join::FirstJoin;
 use super::metrics::AgentMetrics;
 use super::missing_stream::MissingStream;
 use super::readiness::{Readiness, readiness};
 use crate::clock;
+use crate::member::findings::Findings;
 use crate::peers::MemberNotes;
 use crate::protocol_state::reader::known_record;
 
@@ -104,9 +105,9 @@ impl StatusHandle {
         self.shown.lock().derived_parameters = derived;
     }
 
-    pub fn set_findings(&self, findings: &Findings) {
-        self.metrics.observe_findings(findings);
-        self.shown.lock().findings.clone_from(findings);
+    pub(crate) fn set_findings(&self, findings: &Findings) {
+        let before = std::mem::replace(&mut self.shown.lock().findings, findings.clone());
+        self.metrics.observe_findings(&before, findings);
     }
 
     /// Sets the metrics from the user's queries, in the text format.
@@ -185,7 +186,8 @@ impl StatusHandle {
             ready: Some(readiness.is_ready()),
             not_ready_because: if let Readiness::NotReady { why } = readiness { Some(why) } else { None },
             decisions: shown.decisions.iter().map(decision).collect(),
-            findings: json!(shown.findings),
+            findings: json!(NamedFindings::of(&shown.findings)),
+            warnings: list_warnings(&shown.findings.warnings),
             pod_may_be_gone: shown.identity_refused,
             problem,
             problem_code,
