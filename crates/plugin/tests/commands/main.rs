@@ -5,6 +5,7 @@ mod arguments;
 mod import;
 mod in_place;
 mod kubeconfig;
+mod member_warnings;
 mod mock;
 mod object_store;
 mod queries;
