@@ -2,6 +2,7 @@
 
 mod findings;
 mod import;
+mod member_warnings;
 mod operator_lease;
 mod site;
 mod staleness;

@@ -1,7 +1,5 @@
 //! Selects what a user should read about a cluster. The messages of conditions include the remedy.
 
-use std::collections::BTreeMap;
-
 use api::PostgresCluster;
 use api::health::{Kind, Level};
 use api::major_upgrade::UpgradeStep;
@@ -11,7 +9,6 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use kube::ResourceExt as _;
 use serde::Serialize;
-use serde_json::Value;
 
 use super::Member;
 use crate::agent::Agents;
@@ -20,7 +17,7 @@ use crate::members;
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Finding {
-    /// A condition's type, a request, or a member.
+    /// A condition's type, a request, a member, or the reason of a member's warning.
     pub(super) subject: String,
     pub(super) message: String,
     pub(super) needs_attention: bool,
@@ -81,11 +78,11 @@ pub(super) fn find(
     for (pod, why) in older_pods.filter_map(|pod| Some((pod, members::why_pending(pod)?))) {
         add(&pod.name_any(), why, false);
     }
-    for (why, members) in failed_queries(agents) {
-        add("Monitoring", format!("{why} (on {})", members.join(", ")), false);
-    }
+    let warnings = super::member_warnings::find(cluster, agents, &found);
+    found.extend(warnings);
     if let Some(error) = &agents.forbidden {
-        add("Rights", format!("lag and volumes are unknown, because {error}"), false);
+        let message = format!("lag and volumes are unknown, because {error}");
+        found.push(Finding { subject: "Rights".to_owned(), message, needs_attention: false });
     }
     found.sort_by_key(|finding| !finding.needs_attention);
     found
@@ -99,18 +96,6 @@ fn is_recent(time: &Time) -> bool {
 fn is_just_edited(cluster: &PostgresCluster) -> bool {
     let edits = cluster.managed_fields().iter().filter(|it| it.subresource.as_deref() != Some("status"));
     edits.filter_map(|it| it.time.as_ref()).any(is_recent)
-}
-
-/// Why queries of `spec.monitoring.queries` fail, and on which members.
-fn failed_queries(agents: &Agents) -> BTreeMap<&str, Vec<&str>> {
-    let mut all = BTreeMap::<_, Vec<_>>::new();
-    for (member, report) in &agents.reports {
-        let failed = report.status.findings.get("failedQueries").and_then(Value::as_array);
-        for why in failed.into_iter().flatten().filter_map(Value::as_str) {
-            all.entry(why).or_default().push(member.as_str());
-        }
-    }
-    all
 }
 
 fn of_conditions(cluster: &PostgresCluster) -> Vec<Finding> {
