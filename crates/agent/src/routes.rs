@@ -34,6 +34,7 @@ use tokio::task::JoinHandle;
 use crate::configuration::agent_config::AgentConfig;
 use crate::peers::MemberNotes;
 pub(crate) use crate::reporting::cluster_status::apply_status;
+use crate::reporting::cluster_status::leader_report::LeaderReport;
 use crate::reporting::last_failover::FailoverObserver;
 use crate::reporting::leaderless_status;
 use crate::reporting::leaderless_status::{LeaderlessStatus, ProblemsByMember};
@@ -68,6 +69,7 @@ pub(crate) struct RoutePublisher {
     stored_failover: StoredFailover,
     /// The notes that each member, including this one, reports about itself for the cluster's status.
     notes: BTreeMap<MemberName, MemberNotes>,
+    leader_report: LeaderReport,
 }
 
 struct RunningCall {
@@ -154,6 +156,7 @@ impl RoutePublisher {
             failovers: FailoverObserver::default(),
             stored_failover: StoredFailover::default(),
             notes: BTreeMap::new(),
+            leader_report: LeaderReport::default(),
         }
     }
 
@@ -173,9 +176,11 @@ impl RoutePublisher {
         own: &MemberName,
         notes: MemberNotes,
         mut others: BTreeMap<MemberName, MemberNotes>,
+        leader_report: LeaderReport,
     ) {
         others.insert(own.clone(), notes);
         self.notes = others;
+        self.leader_report = leader_report;
     }
 
     /// The UIDs of the proxies to which their Services lead, as far as this member has written them.

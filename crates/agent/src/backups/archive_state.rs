@@ -110,13 +110,17 @@ impl Archiving {
         self.directory.join("agent")
     }
 
-    /// On the leader, adds the state of the archive to `notes`, for the peers and for the cluster's status.
-    pub(crate) fn add_to_notes(&self, wanted: &MemberSettings, view: &View, notes: &mut MemberNotes) {
+    /// On the leader, adds the state of the archive to `notes`, for the peers, and returns it for the cluster's
+    /// status.
+    pub(crate) fn report(
+        &self,
+        wanted: &MemberSettings,
+        view: &View,
+        notes: &mut MemberNotes,
+    ) -> Option<Arc<BackupStatus>> {
         let destinations = self.destinations.borrow().clone();
         // A leader stores the record of its term before it serves.
-        let Some(record) = view.promise.last_record.as_ref().filter(|_| !destinations.is_empty()) else {
-            return;
-        };
+        let record = view.promise.last_record.as_ref().filter(|_| !destinations.is_empty())?;
         let gaps = self.gaps().clone();
         notes.window_ends.clone_from(&self.window_ends.lock());
         notes.window_ends.retain(|repository, _| destinations.iter().any(|it| it.name() == repository));
@@ -136,7 +140,7 @@ impl Archiving {
         if status.cluster_uid != cluster_uid || !reports().eq(&status.repositories) {
             *status = Arc::new(BackupStatus { cluster_uid, repositories: reports().cloned().collect() });
         }
-        notes.backup = Some(Arc::clone(&status));
+        Some(Arc::clone(&status))
     }
 
     /// The modification time of the last WAL segment that was archived in `repository`.

@@ -15,6 +15,7 @@ use crate::acts::site;
 use crate::member::findings::Findings;
 use crate::peers::MemberNotes;
 use crate::protocol_state::reader::known_record;
+use crate::reporting::cluster_status::leader_report::LeaderReport;
 use crate::reporting::member_problem::Failure;
 use crate::reporting::member_problem::rejected_connections::explain_rejected_connections;
 use crate::reporting::reporter::Activity;
@@ -57,15 +58,16 @@ impl Driver {
         postmaster.set_terse_log(wanted.postgres.parameters.iter().any(|(name, value)| {
             name.eq_ignore_ascii_case("log_error_verbosity") && value.eq_ignore_ascii_case("terse")
         }));
-        let notes = self.compose_notes(wanted, view, decision, &findings, now);
+        let mut notes = self.compose_notes(wanted, view, decision, &findings, now);
+        let leader_report = self.compose_leader_report(wanted, view, &mut notes, now);
         let context = &self.context;
-        self.reporter.show_backups(notes.backup.as_deref(), &context.backups.archiving);
+        self.reporter.show_backups(leader_report.backup.as_deref(), &context.backups.archiving);
         context.channel.note(notes.clone());
         let mut others = context.channel.notes();
         let rejecting = explain_rejected_connections(view, &findings.many_savepoints, &mut others);
         context.findings.set_all(Reason::ManySavepoints, rejecting);
         context.backups.archiving.update_duty(wanted, view, &announcement, &others);
-        self.routes.set_notes(&view.member.name, notes, others);
+        self.routes.set_notes(&view.member.name, notes, others, leader_report);
         self.routes.observe_leader(view, decision, now);
         let parameters = context.parameters.get();
         let in_use = parameters.accepted.as_ref().unwrap_or(&wanted.postgres);
@@ -98,7 +100,7 @@ impl Driver {
         announcement
     }
 
-    /// Returns this member's problem, progress, databases and backups, for the cluster's status.
+    /// Returns this member's problem and progress, for its peers and the cluster's status.
     fn compose_notes(
         &mut self,
         wanted: &MemberSettings,
@@ -152,24 +154,39 @@ impl Driver {
         notes.architecture = Some(std::env::consts::ARCH.to_owned());
         notes.fills_spool = shadow.as_ref().is_some_and(|shadow| shadow.is_streaming);
         notes.replay = shadow.map(|shadow| shadow.replay);
-        let slots = context.server.facts.get().logical_slots;
-        notes.logical_slots =
-            self.reporter.report_logical_slots(&wanted.cluster.uid, slots.as_deref(), view, now);
-        notes.wal_switch.clone_from(&self.wal_switch.borrow());
         notes.site_hurries = site::is_partner_switching(context);
-        if wanted.proxy.is_some() {
-            notes.proxies = context.proxies.revisions(now);
-        }
-        if context.cluster_config.get().databases.is_some() {
-            notes.databases = context.databases.report();
-        }
-        notes.roles_without_resource = context.databases.roles_without_resource();
-        if let Some((upgrade, record)) = wanted.upgrade.as_ref().zip(known_record(view)) {
-            notes.upgrade = Some(Arc::new(context.upgrade.get().into_report(upgrade, record)));
+        if wanted.upgrade.is_some() && known_record(view).is_some() {
             notes.problem =
                 notes.problem.map(|problem| image_change::remedy(view, wanted).unwrap_or(problem));
         }
-        context.backups.archiving.add_to_notes(wanted, view, &mut notes);
         notes
+    }
+
+    /// Also adds the state of the archive to `notes`, so that the peers and the status get the same one.
+    fn compose_leader_report(
+        &mut self,
+        wanted: &MemberSettings,
+        view: &View,
+        notes: &mut MemberNotes,
+        now: Instant,
+    ) -> LeaderReport {
+        let context = &self.context;
+        let slots = context.server.facts.get().logical_slots;
+        let has_databases = context.cluster_config.get().databases.is_some();
+        let upgrade = wanted.upgrade.as_ref().zip(known_record(view));
+        LeaderReport {
+            logical_slots: self.reporter.report_logical_slots(
+                &wanted.cluster.uid,
+                slots.as_deref(),
+                view,
+                now,
+            ),
+            wal_switch: self.wal_switch.borrow().clone(),
+            proxies: wanted.proxy.as_ref().and_then(|_| context.proxies.revisions(now)),
+            databases: if has_databases { context.databases.report() } else { Arc::default() },
+            roles_without_resource: context.databases.roles_without_resource(),
+            upgrade: upgrade.map(|(upgrade, record)| context.upgrade.get().into_report(upgrade, record)),
+            backup: context.backups.archiving.report(wanted, view, notes),
+        }
     }
 }

@@ -1,7 +1,6 @@
 //! Notes that a member sends to its peers with each announcement.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
@@ -12,7 +11,7 @@ pub struct MemberNotes {
     /// WAL that the leader's history lacks, and that this member saved before a rewind or clone (§4 step 10).
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub diverged_wal: Vec<api::KeptWal>,
-    /// One sentence that says why the member cannot serve clients.
+    /// Why the member cannot serve clients, or what else needs attention. It may have several parts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -62,27 +61,6 @@ pub struct MemberNotes {
     /// The leader only: the reported end of the restorable window, by repository.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub window_ends: BTreeMap<String, WindowEnd>,
-    /// The leader only: the state of archive and backups. It is not sent to peers.
-    #[serde(skip)]
-    pub backup: Option<Arc<api::BackupStatus>>,
-    /// The leader only: its answer to a restore that asked for its position. It is not sent to peers.
-    #[serde(skip)]
-    pub wal_switch: Option<api::WalSwitch>,
-    /// The leader only: how far it has come with a major upgrade. It is not sent to peers.
-    #[serde(skip)]
-    pub upgrade: Option<Arc<api::major_upgrade::UpgradeReport>>,
-    /// The revisions of the session proxies that the member hears. They are not sent to peers.
-    #[serde(skip)]
-    pub proxies: Option<api::ProxyRevisions>,
-    /// The leader only: its logical slots, if they are known. They are not sent to peers.
-    #[serde(skip)]
-    pub logical_slots: Option<Arc<[api::LogicalSlotStatus]>>,
-    /// The leader only: the result of applying each PostgresRole and PostgresDatabase. Not sent to peers.
-    #[serde(skip)]
-    pub databases: Arc<Vec<api::databases::Applied>>,
-    /// The leader only: the roles that can log in and whose PostgresRole is gone. Not sent to peers.
-    #[serde(skip)]
-    pub roles_without_resource: Arc<Vec<String>>,
 }
 
 /// An archived segment, and the time up to which it reaches.

@@ -1,5 +1,6 @@
 //! Builds, reads and writes the agents' part of the cluster's status (K19).
 
+pub(crate) mod leader_report;
 pub(super) mod logical_slots;
 
 use std::collections::BTreeMap;
@@ -12,6 +13,7 @@ use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
 use kubernetes::pods::PodFacts;
 use kubernetes::{Calls, FieldManager, Guarded};
 
+use self::leader_report::LeaderReport;
 use crate::peers::MemberNotes;
 use crate::peers::peer_presence::is_present;
 use crate::routes::desired::ServingLeader;
@@ -28,7 +30,7 @@ const REPORTED_UNHEARD_AFTER: Duration = Duration::from_secs(15);
 pub(crate) fn leader_status(
     leading: &ServingLeader<'_>,
     (view, announced): (&View, &Announcement),
-    notes: &BTreeMap<MemberName, MemberNotes>,
+    (notes, report): (&BTreeMap<MemberName, MemberNotes>, &LeaderReport),
     wanted: &MemberSettings,
     pods: &BTreeMap<String, PodFacts>,
     last_failover: Option<LastFailover>,
@@ -113,7 +115,6 @@ pub(crate) fn leader_status(
             }
         })
         .collect();
-    let own = notes.get(&view.member.name);
     PostgresClusterStatus {
         master: leading.primary.map(|_| view.member.name.0.clone()),
         epoch: number(leading.record.epoch.0),
@@ -123,13 +124,13 @@ pub(crate) fn leader_status(
             .or(announced.timeline)
             .map(|it| i64::from(it.0)),
         members,
-        databases: own.map_or_default(|notes| notes.databases.to_vec()),
-        roles_without_resource: own.map_or_default(|notes| notes.roles_without_resource.to_vec()),
-        backup: own.and_then(|notes| notes.backup.as_deref().cloned()),
-        wal_switch: own.and_then(|notes| notes.wal_switch.clone()),
-        proxies: own.and_then(|notes| notes.proxies.clone()),
-        logical_slots: own.and_then(|notes| notes.logical_slots.as_deref()).map(<[_]>::to_vec),
-        upgrade_report: own.and_then(|notes| notes.upgrade.as_deref().cloned()),
+        databases: report.databases.to_vec(),
+        roles_without_resource: report.roles_without_resource.to_vec(),
+        backup: report.backup.as_deref().cloned(),
+        wal_switch: report.wal_switch.clone(),
+        proxies: report.proxies.clone(),
+        logical_slots: report.logical_slots.as_deref().map(<[_]>::to_vec),
+        upgrade_report: report.upgrade.clone(),
         last_failover,
         ..PostgresClusterStatus::default()
     }

@@ -174,8 +174,9 @@ impl RoutePublisher {
             (None, StoredFailover::Read(before)) => before.clone(),
             (None, StoredFailover::Unread) => return Some(SecondaryWrite::ReadLastFailover),
         };
+        let reports = (&self.notes, &self.leader_report);
         let status =
-            cluster_status::leader_status(leading, (view, announced), &self.notes, wanted, pods, last, now);
+            cluster_status::leader_status(leading, (view, announced), reports, wanted, pods, last, now);
         if self.written.status.as_ref() == Some(&status) {
             return None;
         }
