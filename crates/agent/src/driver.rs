@@ -11,6 +11,7 @@
 
 mod act;
 mod decision_log;
+mod ended_act;
 mod image_change;
 mod observe;
 mod pod_termination;
@@ -168,10 +169,7 @@ impl Driver {
             () = tokio::time::sleep(pause) => {}
             () = wakeups.wait_for_any(&context.channel) => {}
             () = routes.wait_for_call(clock::now) => {}
-            ended = act_slot.wait_for_end(clock::now) => {
-                let wanted = self.context.cluster_config.get().settings;
-                self.reporter.report_ended_act(&ended, wanted.as_deref());
-            }
+            ended = act_slot.wait_for_end(clock::now) => self.report_ended_act(&ended),
             outcome = wait_for_swap(swap) => self.handle_swap_outcome(outcome),
         }
     }

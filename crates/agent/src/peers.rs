@@ -15,6 +15,7 @@ mod notes;
 mod outgoing;
 pub(crate) mod peer_presence;
 mod record_answer;
+pub(crate) mod site_reporter;
 mod table;
 mod trust;
 

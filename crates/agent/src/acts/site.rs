@@ -29,7 +29,7 @@ mod view;
 use ha::site::SiteStep;
 
 use super::context::Context;
-pub(crate) use duties::{assign_duties, is_partner_switching, is_reporter};
+pub(crate) use duties::{assign_duties, is_partner_switching};
 pub(super) use feed::without_feed;
 pub(crate) use shared::{SharedSite, SiteFacts};
 use tasks::SiteConfig;

@@ -61,7 +61,11 @@ impl Driver {
         let mut notes = self.compose_notes(wanted, view, decision, &findings, now);
         let leader_report = self.compose_leader_report(wanted, view, &mut notes, now);
         let context = &self.context;
-        self.reporter.show_backups(leader_report.backup.as_deref(), &context.backups.archiving);
+        self.reporter.status.metrics().observe_backups(
+            leader_report.backup.as_deref(),
+            |repository| context.backups.archiving.archived_until(repository),
+            |repository| context.backups.archiving.lag(repository),
+        );
         context.channel.note(notes.clone());
         let mut others = context.channel.notes();
         let rejecting = explain_rejected_connections(view, &findings.many_savepoints, &mut others);

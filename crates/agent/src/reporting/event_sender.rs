@@ -8,14 +8,11 @@ use std::time::Duration;
 
 use api::PostgresCluster;
 use api::health::Reason;
-use ha::ServerActionKind;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
 use kubernetes::Calls;
 use kubernetes::events::{EventRecorder, Severity};
 
-use crate::acts::act_slot::SlotAct;
-use crate::acts::upkeep::Upkeep;
 use crate::configuration::agent_config::AgentConfig;
 
 const REPORTING_CONTROLLER: &str = "matriarch-agent";
@@ -39,52 +36,10 @@ impl EventSender {
         &self.config.namespace
     }
 
-    pub(crate) fn send_act_succeeded(&self, act: SlotAct, cluster_uid: &str) {
-        let (reason, note) = match act {
-            SlotAct::Protocol(kind) => match kind {
-                ServerActionKind::Initialise => (Reason::Initialised, "created the first data directory"),
-                ServerActionKind::Promote => (Reason::Promoted, "was promoted to primary"),
-                ServerActionKind::StartPrimary => (Reason::Started, "started as primary"),
-                ServerActionKind::Clone => (Reason::Cloned, "copied the leader's data"),
-                ServerActionKind::Rewind => {
-                    (Reason::Rewound, "rewound its data and follows the leader again")
-                }
-                ServerActionKind::Reclone => {
-                    (Reason::Rebuilt, "copied the leader's data again; diverged WAL is kept aside")
-                }
-                ServerActionKind::RestoreCopy => (Reason::Cloned, "restored a backup of the active site"),
-                ServerActionKind::Adopt => {
-                    (Reason::Converted, "took its files over to the new major version")
-                }
-                ServerActionKind::WipeUnrecorded
-                | ServerActionKind::StartStandby
-                | ServerActionKind::Follow
-                | ServerActionKind::FetchWal
-                | ServerActionKind::Stop
-                | ServerActionKind::Seal
-                | ServerActionKind::SetNames
-                | ServerActionKind::HaltDecoding
-                | ServerActionKind::Prepare
-                | ServerActionKind::Provision
-                | ServerActionKind::OpenGate
-                | ServerActionKind::Receive
-                | ServerActionKind::TrimSpool
-                | ServerActionKind::StopForUpgrade
-                | ServerActionKind::Convert
-                | ServerActionKind::NoteTenure
-                | ServerActionKind::ArchiveRest
-                | ServerActionKind::Prove
-                | ServerActionKind::Link
-                | ServerActionKind::Revert
-                | ServerActionKind::DiscardConversion => return,
-            },
-            SlotAct::Upkeep(Upkeep::Restart) => {
-                (Reason::Restarted, "restarted PostgreSQL for parameters that need it")
-            }
-            SlotAct::Upkeep(_) => return,
-        };
-        let note = format!("{} {note}", self.config.pod_name);
-        self.send(cluster_uid, Severity::Normal, reason, act.name(), note);
+    /// Reports that this member has changed PostgreSQL or its data. `what` follows the member's name.
+    pub(crate) fn send_change(&self, cluster_uid: &str, reason: Reason, action: &str, what: &str) {
+        let note = format!("{} {what}", self.config.pod_name);
+        self.send(cluster_uid, Severity::Normal, reason, action, note);
     }
 
     /// `has_good` means that PostgreSQL keeps its last good parameters.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
+use api::LogicalSlotStatus;
 use api::health::Reason;
-use api::{BackupStatus, LogicalSlotStatus, MemberSettings};
 use ha::{Announcement, Decision, Instant, View};
 use postgres::replication::logical_slots::SlotInventory;
 
@@ -17,8 +17,6 @@ use super::member_problem::commit_stall::CommitStall;
 use super::member_problem::{
     Failure, LastingProblem, Problem, Symptoms, awaited_voters, escalated_warnings, volume_fault,
 };
-use crate::acts::act_slot::EndedAct;
-use crate::backups::archive_state::Archiving;
 use crate::member::findings::{DivergedWal, Findings};
 use crate::peers::MemberNotes;
 use crate::server::server_facts::ReplayState;
@@ -28,7 +26,7 @@ const MAX_DIVERGED_WAL_ENTRIES: usize = 16;
 
 pub(crate) struct Reporter {
     pub(crate) status: StatusHandle,
-    event_sender: EventSender,
+    pub(crate) event_sender: EventSender,
     reported_events: ReportedEvents,
     problem: LastingProblem,
     commit_stall: CommitStall,
@@ -70,13 +68,6 @@ impl Reporter {
         self.status.set_replay_blocked(replay == ReplayState::Blocked);
         self.status.publish(view, decision);
         self.reported_events.log_changed_decision(decision);
-    }
-
-    pub(crate) fn show_backups(&self, backups: Option<&BackupStatus>, archiving: &Archiving) {
-        let archived_until = |repository: &str| archiving.archived_until(repository);
-        self.status
-            .metrics()
-            .observe_backups(backups, archived_until, |repository: &str| archiving.lag(repository));
     }
 
     /// Sets the metrics of the logical slots, warns of new losses, and returns the slots for the cluster's status.
@@ -153,33 +144,6 @@ impl Reporter {
         );
         for (reason, message) in due {
             sender.send_warning(cluster_uid, *reason, message);
-        }
-    }
-
-    pub(crate) fn report_ended_act(&self, ended: &EndedAct, wanted: Option<&MemberSettings>) {
-        let millis = u64::try_from(ended.took.as_millis()).unwrap_or(u64::MAX);
-        match &ended.outcome {
-            Ok(()) => {
-                if ended.act.is_periodic() {
-                    tracing::debug!(act = ended.act.name(), millis, "an act has succeeded");
-                } else {
-                    tracing::info!(act = ended.act.name(), millis, "an act has succeeded");
-                }
-                if ended.act.starts_postgres() {
-                    self.status.metrics().count_postgres_start();
-                }
-                if let Some(wanted) = wanted {
-                    self.event_sender.send_act_succeeded(ended.act, &wanted.cluster.uid);
-                }
-            }
-            Err(error) => {
-                tracing::warn!(
-                    act = ended.act.name(),
-                    millis,
-                    error = format!("{error:#}"),
-                    "an act has failed"
-                );
-            }
         }
     }
 }

@@ -11,6 +11,7 @@ use kubernetes::labels::RoleLabel;
 use kubernetes::pods::PodFacts;
 
 use crate::peers::peer_presence::is_present;
+use crate::peers::site_reporter::is_reporter;
 use crate::protocol_state::reader::known_record;
 use crate::reporting::http::readiness;
 
@@ -76,8 +77,7 @@ impl<'a> ServingLeader<'a> {
 
     pub(crate) fn at_standby_site(view: &'a View, now: Instant) -> Option<Self> {
         let RecordView::Known { record, .. } = &view.record else { return None };
-        (record.is_standby_site() && crate::acts::site::is_reporter(view, now))
-            .then_some(Self { record, primary: None })
+        (record.is_standby_site() && is_reporter(view, now)).then_some(Self { record, primary: None })
     }
 }
 

@@ -38,7 +38,7 @@ async fn start_with_standby(cluster: &TestCluster) -> anyhow::Result<&LocalMembe
 
 async fn start_member(cluster: &TestCluster) -> anyhow::Result<&LocalMember> {
     // Periodic acts, such as the check of a pause, are logged only at this level.
-    cluster.member(MEMBER).start_with(&[("RUST_LOG", "info,agent::reporting::reporter=debug".to_owned())]);
+    cluster.member(MEMBER).start_with(&[("RUST_LOG", "info,agent::driver::ended_act=debug".to_owned())]);
     wait_for_status(cluster, MEMBER, "streaming", true).await?;
     wait_until_current(cluster, cluster.member(MEMBER)).await?;
     Ok(cluster.member(MEMBER))

@@ -1,11 +1,11 @@
 //! Tells the tasks what the last decision expects of them.
 
 use ha::site::{CopyState, SiteOrders};
-use ha::{Announcement, Condition, Instant, MemberName, Postgres, View};
+use ha::{Announcement, Condition, Instant, Postgres, View};
 
 use super::promotion;
 use crate::acts::context::Context;
-use crate::peers::peer_presence::is_present;
+use crate::peers::site_reporter::is_reporter;
 
 #[derive(Clone, Copy, Default, PartialEq)]
 pub(super) struct Duties {
@@ -15,21 +15,6 @@ pub(super) struct Duties {
     pub(super) polls: bool,
     /// A switchover or a promotion is under way.
     pub(super) hurries: bool,
-}
-
-/// Whether this member lists the group and writes the reports. Listing costs money, so only one does. The
-/// former leader goes on after a switchover, because it is the first to know of the end notice.
-pub(crate) fn is_reporter(view: &View, now: Instant) -> bool {
-    let leader = view.newest_record().and_then(|record| match &record.leader {
-        Some(leader) => Some(&leader.name),
-        None => Some(&record.site.as_ref()?.progress.former()?.leader.name),
-    });
-    let rank = |lacks_data, is_passive, name: &MemberName| {
-        (lacks_data, is_passive, leader != Some(name), name.clone())
-    };
-    let own = rank(!view.promise.has_whole_copy(), view.role.is_passive(), &view.member.name);
-    let mut peers = view.peers.values().filter(|peer| is_present(peer, now)).map(|peer| &peer.announcement);
-    peers.all(|said| own < rank(said.volume.unusable, said.passive, &said.member.name))
 }
 
 /// Whether the partner reports that it prepares a switchover. Only the reporter reads that regularly.
