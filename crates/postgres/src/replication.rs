@@ -6,4 +6,5 @@ pub mod slots;
 pub mod spool;
 pub mod standby_names;
 pub mod standbys;
+pub mod subscription_failures;
 pub mod subscriptions;
