@@ -40,4 +40,5 @@ mod spool;
 mod standby_names;
 mod statistics;
 mod stock;
+mod subscriptions;
 mod tablespaces;
