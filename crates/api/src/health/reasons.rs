@@ -353,6 +353,8 @@ pub enum Reason {
     WalReceiverStuck,
     /// A standby rejects connections until a transaction with more than 64 savepoints ends on the primary.
     ManySavepoints,
+    /// A subscription into the cluster keeps failing, or an error has disabled it. Its publisher keeps WAL meanwhile.
+    SubscriptionFails,
 
     // The values of `ObstacleCode` that are not listed above.
     /// Of `UpgradeBlocked`: the new version does not accept the roles, schemas or settings.
@@ -452,7 +454,10 @@ impl Reason {
 
     /// Whether only the leader can have a warning with this reason. It ends when the member stops leading.
     pub fn is_of_leader(self) -> bool {
-        matches!(self, Self::DurabilityLowered | Self::PasswordsDiffer | Self::ManySavepoints)
+        matches!(
+            self,
+            Self::DurabilityLowered | Self::PasswordsDiffer | Self::ManySavepoints | Self::SubscriptionFails
+        )
     }
 
     /// How a member's warning with this reason gets into the cluster's conditions.

@@ -1,18 +1,25 @@
 //! Inspects the server for problems that the user should know about: damaged pages, changed settings, lowered
-//! durability (P15), passwords that differ from the Secrets, and saved diverged WAL (§4 step 10).
+//! durability (P15), passwords that differ from the Secrets, failing subscriptions, and saved diverged WAL
+//! (§4 step 10).
 //!
 //! The agent keeps the settings that the protocol relies on in `postgresql.auto.conf`. Up to PostgreSQL 16, a
 //! superuser can change that file with `ALTER SYSTEM`. The agent then restores the file and reloads
 //! PostgreSQL. Messages must never quote values from the file, because some are secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::health::Reason;
 use ha::Names;
+use parking_lot::Mutex;
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
+use postgres::replication::subscription_failures::{
+    SubscriptionFailure, SubscriptionHistory, sample_subscriptions,
+};
+use postgres::replication::subscriptions::Subscription;
 use postgres::server::subtransactions::find_overflowed;
 use postgres::settings::parameters::{in_use, lowered_synchronous_commit};
 use postgres::settings::reload::reload;
@@ -22,6 +29,7 @@ use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
 use crate::acts::shadow::is_shadow;
+use crate::clock;
 use crate::reporting::member_problem::rejected_connections::rejects_connections;
 use crate::server::faults::pages::look_for_damage;
 
@@ -29,6 +37,9 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The protocol relies on these values, so they are also checked in the running server.
 const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
     [("fsync", "on"), ("full_page_writes", "on"), ("hot_standby", "on"), ("restart_after_crash", "off")];
+
+/// What earlier inspections have seen. An agent has only one server.
+static SUBSCRIPTIONS: LazyLock<Mutex<SubscriptionHistory>> = LazyLock::new(Mutex::default);
 
 /// Inspects the server, corrects what can be corrected, and stores warnings ("findings") for the user.
 pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
@@ -92,7 +103,29 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
     let many_savepoints =
         if is_rejecting && !is_standby { find_overflowed(&session).await? } else { Vec::new() };
     context.findings.update(|findings| findings.many_savepoints = many_savepoints);
+    if !is_standby {
+        let samples = sample_subscriptions(&session).await?;
+        let failing = SUBSCRIPTIONS.lock().observe(facts.run, samples, clock::now());
+        let pod = &context.config.pod_name;
+        let warnings = failing.iter().map(|(it, failure)| describe_failure(it, *failure, pod));
+        context.findings.set_all(Reason::SubscriptionFails, warnings);
+    }
     context.findings.update_diverged_wal(&context.server.layout).await
+}
+
+fn describe_failure(subscription: &Subscription, failure: SubscriptionFailure, pod: &str) -> String {
+    let (what, then) = match failure {
+        SubscriptionFailure::ApplyErrors => ("keeps failing to apply a change", ""),
+        SubscriptionFailure::SyncErrors => ("keeps failing to make the first copy of a table", ""),
+        SubscriptionFailure::NotReceiving => ("cannot stream from its publisher", ""),
+        SubscriptionFailure::DisabledByError => {
+            ("is disabled after an error", ", then run ALTER SUBSCRIPTION … ENABLE")
+        }
+    };
+    format!(
+        "the {subscription} {what}, and the publisher keeps WAL for it meanwhile, which can fill its disk; \
+         read PostgreSQL's error in the log of the pod {pod} and correct the cause{then}"
+    )
 }
 
 fn changed_parameters(actual: &str, rendered: &str) -> Vec<String> {
