@@ -8,3 +8,4 @@ pub(crate) mod memory_limit;
 pub(crate) mod object_changes;
 pub(crate) mod parameters;
 mod pool_settings;
+pub(crate) mod server_settings;

@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
+use api::MemberSettings;
 use api::settings::PostgresSettings;
-use api::{MemberSettings, SuperuserLogin};
-use ha::{Bootstrap, Gate, Incarnation, MemberId, Names, Upstream};
+use ha::{Incarnation, MemberId, Names, Upstream};
 use kubernetes::Calls;
 use parking_lot::Mutex;
 use postgres::command::process_work::ProcessWork;
 use postgres::command::stall::Sample;
 use postgres::files::binaries::Binaries;
-use postgres::settings::{GateState, Hba, Protocol, ServerSettings, TimeoutsFor};
+use postgres::settings::{GateState, ServerSettings};
 
 use super::act_progress::ActProgress;
 use super::bootstrap::init_attempt::FailedAttempt;
@@ -23,13 +23,14 @@ use super::major_upgrade::SharedUpgrade;
 use super::repair::futile_clones::CloneHistory;
 use super::replication::first_checkpoint::FirstCheckpoint;
 use super::replication::logical_slots::{self, SlotMemory};
-use super::shadow::{Shadow, is_shadow};
+use super::shadow::Shadow;
 use crate::acts::upkeep::access::KnownAccess;
 use crate::backups::BackupContext;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::{ClusterConfigWatch, PasswordSecrets};
 use crate::configuration::hba_secret;
-use crate::configuration::parameters::{Parameters, ValidationExtent, parse_user_parameters};
+use crate::configuration::parameters::{Parameters, ValidationExtent};
+use crate::configuration::server_settings::{ConfigInputs, InputSources, PodSettings, RoleSettings, render};
 use crate::databases::ManagedDatabases;
 use crate::member::findings::SharedFindings;
 use crate::peers::Channel;
@@ -200,106 +201,61 @@ impl Context {
         members
     }
 
-    /// Upkeep applies a change after the gate has opened, so that it does not delay a failover.
-    pub(crate) fn replication_timeouts(&self) -> TimeoutsFor {
-        let facts = self.server.facts.get();
-        if facts.primary_started.is_some() && facts.gate == Gate::Open {
-            TimeoutsFor::ConsumersAndSubscriptions
-        } else {
-            TimeoutsFor::Consumers
-        }
-    }
-
-    /// Whether the agent puts the WAL into `pg_wal`, as for a shadow and at a standby site.
-    pub(crate) fn is_fed(&self) -> bool {
-        is_shadow(self) || self.promise.get().last_record.is_some_and(|record| record.is_standby_site())
-    }
-
-    /// Spare WAL files are harmless on a member that is never promoted, and on a primary that nobody will rewind to.
-    pub(crate) fn recycles_wal(&self) -> bool {
-        let electable = self.settings().map(|it| it.members.values().filter(|plan| plan.electable).count());
-        let streaming = self.server.facts.get().streaming_members;
-        self.config.is_passive()
-            || self.promise.get().bootstrap == Bootstrap::Unrecorded
-            || streaming.zip(electable.ok()).is_some_and(|(standbys, members)| standbys + 1 >= members)
-    }
-
-    pub(crate) fn requires_tls_13(&self) -> bool {
-        self.settings().is_ok_and(|it| it.requires_tls_13)
-    }
-
-    pub(crate) fn site_archive_timeout(&self) -> Option<Duration> {
-        Some(self.settings().ok()?.site.as_ref()?.archive_timeout.as_std())
+    /// Reads no file, so the main loop may call it in each iteration.
+    pub(crate) fn input_sources(&self) -> anyhow::Result<InputSources<'_>> {
+        Ok(InputSources {
+            config: &self.config,
+            settings: self.settings()?,
+            known: self.cluster_config.get(),
+            facts: self.server.facts.get(),
+            promise: self.promise.get(),
+            retention: self.server.retention(),
+            wanted_logical_mode: logical_slots::wanted_mode(self),
+        })
     }
 
     /// Builds PostgreSQL's whole configuration for this upstream, `synchronous_standby_names` and gate.
-    ///
-    /// If `names` is unknown, the setting gets a placeholder that matches no standby. An empty value would
-    /// make PostgreSQL acknowledge all waiting commits (P5).
     pub(crate) fn configuration(
         &self,
         upstream: Option<&Upstream>,
         names: &Names,
         access: GateState,
     ) -> anyhow::Result<ServerSettings> {
-        let usable = self.parameters.accepted_or(&self.settings()?.postgres);
-        self.configuration_with(&usable, upstream, names, access)
+        let sources = self.input_sources()?;
+        let usable = self.parameters.accepted_or(&sources.settings.postgres);
+        self.configuration_with(&ConfigInputs::adopted(&sources, usable), upstream, names, access)
     }
 
-    /// Like [`Self::configuration`], with other values of the user than those that this version has accepted.
+    /// Like [`Self::configuration`], with inputs that the caller has gathered.
     pub(super) fn configuration_with(
         &self,
-        usable: &PostgresSettings,
+        inputs: &ConfigInputs,
         upstream: Option<&Upstream>,
         names: &Names,
         access: GateState,
     ) -> anyhow::Result<ServerSettings> {
-        let wanted = self.settings()?;
-        let promise = self.promise.get();
-        let derived = self.config.derived_parameters(&usable.parameters);
-        let mut user = parse_user_parameters(usable)?.with_derived(derived);
-        if let Some(retention) = self.server.retention() {
-            user = user.with_retention(retention);
-        }
-        if self.server.has_own_file_system {
-            user = user.with_own_file_system();
-        }
-        let mut protocol = Protocol::new(
-            self.server.binaries()?.major(),
-            self.server.layout.clone(),
-            promise.incarnation,
-            self.config.cluster.clone(),
-        );
-        protocol.listen_addresses.clone_from(&self.config.pg_listen);
-        protocol.tls = Some(self.cluster_config.server_tls());
-        protocol.commit_guard = Some(self.config.commit_guard.clone());
-        protocol.requires_tls_13 = wanted.requires_tls_13;
-        protocol.names = if *names == Names::Unknown { Names::Placeholder } else { names.clone() };
-        protocol.timeouts = self.replication_timeouts();
-        protocol.passive = self.config.is_passive();
-        // A passive member never leads, so it need not keep WAL for the archive.
-        if !protocol.passive {
-            protocol.archive = self.backups.archiving.setting(promise.bootstrap)?;
-        }
-        protocol.has_outgoing_gate = true;
-        protocol.recycles_wal = self.recycles_wal();
-        protocol.is_fed = upstream.is_none() && self.is_fed();
-        if let Some(timeout) = self.site_archive_timeout() {
-            protocol.archive_timeout_seconds = timeout.as_secs().max(1);
-        }
-        protocol.floors = self.server.facts.get().floors;
-        protocol.upstream = upstream.map(|upstream| self.upstream(upstream)).transpose()?;
-        let mut hba = Hba::closed().with_gate(access);
-        api::names::REPLICATION_COMMON_NAME.clone_into(&mut hba.member_common_name);
-        hba.members = self.replicating_members();
-        hba.superuser_over_network = usable.superuser_login == SuperuserLogin::Network;
-        hba.teams = Some(self.access.teams());
-        hba.user_lines =
-            hba_secret::lines_with_options(usable, &self.cluster_config.hba_options_directory())?;
-        let checks = wanted.restore.as_ref().is_some_and(|restore| !restore.checks.is_empty());
-        if checks && promise.bootstrap == Bootstrap::Unrecorded {
-            hba.checked = Some((wanted.init.database.clone(), wanted.init.owner.clone()));
-        }
-        Ok(logical_slots::add_settings(self, ServerSettings { user, protocol, hba }))
+        let (binaries, facts, promise) =
+            (self.server.binaries()?, self.server.facts.get(), self.promise.get());
+        let role = RoleSettings {
+            upstream: upstream.map(|upstream| self.upstream(upstream)).transpose()?,
+            names: names.clone(),
+            gate: access,
+            members: self.replicating_members(),
+            teams: self.access.teams(),
+            floors: facts.floors,
+            halts_decoding: facts.lists_halt,
+        };
+        let options = self.cluster_config.hba_options_directory();
+        let pod = PodSettings {
+            config: &self.config,
+            major: binaries.major(),
+            slots_can_fail_over: logical_slots::can_fail_over(self),
+            incarnation: promise.incarnation,
+            has_own_file_system: self.server.has_own_file_system,
+            tls: self.cluster_config.server_tls(),
+            archive: self.backups.archiving.setting(promise.bootstrap)?,
+            hba_lines: hba_secret::lines_with_options(&inputs.user_settings, &options)?,
+        };
+        Ok(render(inputs, &role, &pod)?)
     }
 }

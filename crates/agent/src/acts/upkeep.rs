@@ -14,14 +14,12 @@ mod removed_members;
 mod replication_slots;
 mod tasks;
 
-use api::settings::PostgresSettings;
 use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, StopMode, View};
 
 use super::context::Context;
-use crate::acts::replication::{gate, logical_slots, seal};
+use crate::acts::replication::{gate, seal};
 use crate::acts::stop;
-use crate::configuration::cluster_config::ClusterConfig;
-use crate::configuration::parameters::LoadedConfiguration;
+use crate::configuration::server_settings::ConfigInputs;
 use crate::databases::apply::{DatabasesContext, apply_databases};
 use crate::server::server_facts::ReplayState;
 use inspect::inspect_server;
@@ -85,26 +83,6 @@ fn is_fed(view: &View) -> bool {
     view.role == Role::Shadow || view.promise.last_record.as_ref().is_some_and(ha::Record::is_standby_site)
 }
 
-fn newest_configuration(
-    context: &Context,
-    known: &ClusterConfig,
-    user_settings: PostgresSettings,
-) -> LoadedConfiguration {
-    LoadedConfiguration {
-        run: context.server.facts.get().run,
-        user_settings,
-        tls_generation: known.tls_generation,
-        hba_secret: known.hba_secret.clone(),
-        timeouts: context.replication_timeouts(),
-        is_fed: context.is_fed(),
-        recycles_wal: context.recycles_wal(),
-        requires_tls_13: context.requires_tls_13(),
-        site_archive_timeout: context.site_archive_timeout(),
-        retention: context.server.retention(),
-        logical_mode: logical_slots::wanted_mode(context),
-    }
-}
-
 fn urgent_upkeep(
     context: &Context,
     view: &View,
@@ -116,8 +94,11 @@ fn urgent_upkeep(
     let known = context.cluster_config.get();
     let wanted = known.settings.as_ref()?;
     let state = context.parameters.get();
-    let needs_reload =
-        || state.given != Some(newest_configuration(context, &known, state.newest(&wanted.postgres)));
+    let needs_reload = || {
+        context.input_sources().is_ok_and(|sources| {
+            state.given != Some(ConfigInputs::wanted(&sources, state.newest(&wanted.postgres)))
+        })
+    };
     let role_known = match &view.postgres {
         Postgres::Standby(standby) => {
             let is_fed = is_fed(view);

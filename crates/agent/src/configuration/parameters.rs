@@ -15,11 +15,12 @@ use postgres::server::log_line::without_prefix;
 pub(crate) use postgres::settings::parameters::ValidationExtent;
 use postgres::settings::parameters::validate;
 use postgres::settings::reload::FileErrors;
-use postgres::settings::{HbaLine, TimeoutsFor, UserParameters, WalRetention};
+use postgres::settings::{HbaLine, UserParameters};
 use postgres::{Binaries, Layout};
 
 use super::cluster_config::{ClusterConfig, ClusterConfigWatch, write_private};
 use super::hba_secret::{self, HbaSecretContents};
+use super::server_settings::ConfigInputs;
 use crate::server::server_facts::LogicalMode;
 
 /// Timeout of `postgres -C`, which only reads files.
@@ -60,26 +61,8 @@ pub(crate) struct ParameterState {
     /// The server's own version, such as `17.6`.
     pub(crate) version: Option<String>,
     pub(crate) pending_restart: BTreeSet<String>,
-    /// The configuration that the running server last loaded.
-    pub(crate) given: Option<LoadedConfiguration>,
-}
-
-/// The inputs of a loaded configuration. If any of them changes, the server needs a reload.
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct LoadedConfiguration {
-    /// A counter that changes at each start and stop of PostgreSQL.
-    pub(crate) run: u64,
-    pub(crate) user_settings: PostgresSettings,
-    pub(crate) tls_generation: u64,
-    pub(crate) hba_secret: Option<HbaSecretContents>,
-    /// The WAL limits that follow from the volume's size.
-    pub(crate) retention: Option<WalRetention>,
-    pub(crate) logical_mode: LogicalMode,
-    pub(crate) timeouts: TimeoutsFor,
-    pub(crate) is_fed: bool,
-    pub(crate) recycles_wal: bool,
-    pub(crate) requires_tls_13: bool,
-    pub(crate) site_archive_timeout: Option<Duration>,
+    /// The inputs of the configuration that the running server last loaded.
+    pub(crate) given: Option<ConfigInputs>,
 }
 
 impl ParameterState {

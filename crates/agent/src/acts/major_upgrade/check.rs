@@ -17,6 +17,7 @@ use super::{UpgradeState, millis, obstacles, timed};
 use crate::acts::context::Context;
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::backups;
+use crate::configuration::server_settings::ConfigInputs;
 
 /// How often the obstacles that need no trial are looked for. The operator's consent lasts as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -181,7 +182,8 @@ pub(super) fn server_settings(context: &Context) -> anyhow::Result<ServerSetting
         context.parameters.refusal_code(wanted) != Some(RefusalCode::HbaSecret),
         "spec.postgres.hbaSecret is refused; correct what the condition SpecValid names"
     );
-    context.configuration_with(wanted, None, &Names::Placeholder, GateState::Open)
+    let inputs = ConfigInputs::adopted(&context.input_sources()?, wanted.clone());
+    context.configuration_with(&inputs, None, &Names::Placeholder, GateState::Open)
 }
 
 pub(super) fn code_trust(context: &Context) -> anyhow::Result<CodeTrust> {

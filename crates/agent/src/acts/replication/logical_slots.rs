@@ -16,7 +16,6 @@ use postgres::replication::logical_slots::files::{needs_level_logical, remove_lo
 use postgres::replication::logical_slots::lost::{block_lost_slots, store_names};
 use postgres::replication::logical_slots::{SlotSurvey, consumers, survey};
 use postgres::settings::reload::reload;
-use postgres::settings::{ServerSettings, SlotFailover, WalLevel};
 
 use crate::acts::context::Context;
 use crate::clock;
@@ -49,7 +48,7 @@ async fn check_whether_rules_apply(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Whether this member copies slots as a standby, and lets decoding wait for its standbys as the leader.
-fn can_fail_over(context: &Context) -> bool {
+pub(crate) fn can_fail_over(context: &Context) -> bool {
     !context.config.is_passive() && context.server.known_binaries().is_some_and(|it| it.slots_can_fail_over())
 }
 
@@ -73,18 +72,6 @@ pub(crate) fn adopt_wanted_mode(context: &Context) -> LogicalMode {
         }
     });
     mode
-}
-
-pub(crate) fn add_settings(context: &Context, mut settings: ServerSettings) -> ServerSettings {
-    let facts = context.server.facts.get();
-    let mode = facts.logical_mode.unwrap_or_else(|| wanted_mode(context));
-    if mode != LogicalMode::Off {
-        let failover = SlotFailover { syncs: mode == LogicalMode::Syncing, is_halted: facts.lists_halt };
-        settings.user = settings.user.with_decoding();
-        settings.protocol.wal_level = WalLevel::Logical;
-        settings.protocol.slot_failover = can_fail_over(context).then_some(failover);
-    }
-    settings
 }
 
 /// Call this before the configuration for a start is written.

@@ -15,9 +15,8 @@ use postgres::settings::{GateState, floors};
 use super::access::survey_once_per_run;
 use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
-use crate::configuration::parameters::{
-    LoadedConfiguration, ValidationExtent, parse_user_parameters, with_lines_of,
-};
+use crate::configuration::parameters::{ValidationExtent, parse_user_parameters, with_lines_of};
+use crate::configuration::server_settings::ConfigInputs;
 use crate::configuration::{hba_secret, launched};
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -29,13 +28,16 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     let before = context.parameters.get().accepted;
     let binaries = context.server.binaries()?;
     context.server.segment_size().await?;
-    let began_with = super::newest_configuration(context, &context.cluster_config.get(), wanted.clone());
+    let checked_secret = context.cluster_config.get().hba_secret;
     context.check_parameters(&wanted, &binaries, ValidationExtent::File).await?;
     survey_once_per_run(context).await;
     let session = context.server.session().await?;
-    let logical_mode = logical_slots::adopt_wanted_mode(context);
-    Box::pin(apply_or_fall_back(context, &session, &wanted, before.clone())).await?;
-    Box::pin(keep_logins_working(context, &session, &wanted, before)).await?;
+    logical_slots::adopt_wanted_mode(context);
+    let loaded = Box::pin(apply_or_fall_back(context, &session, &wanted, before.clone())).await?;
+    let mut loaded = Box::pin(keep_logins_working(context, &session, &wanted, before, loaded)).await?;
+    // The option files have the values that the check has written. A later edit of the Secret must cause
+    // another reload.
+    loaded.hba_secret = checked_secret;
     // `catching_up` marks a rewound copy until it is consistent. A server that accepts connections is
     // consistent, so the mark can be removed.
     context.promise.update(|promise| promise.catching_up = None).await?;
@@ -57,16 +59,14 @@ pub(crate) async fn update_configuration(context: &Context) -> anyhow::Result<()
     } else if (is_open || state.are_lines_proven()) && (!is_overridden || state.proved.is_none()) {
         context.parameters.mark_proven().await?;
     }
-    let run = context.server.facts.get().run;
-    let user_settings = context.parameters.accepted_or(&wanted);
     let (secret, options) =
-        (user_settings.hba_secret.clone(), context.cluster_config.hba_options_directory());
+        (loaded.user_settings.hba_secret.clone(), context.cluster_config.hba_options_directory());
     tokio::task::spawn_blocking(move || hba_secret::remove_other_options(secret.as_deref(), &options))
         .await??;
     context.parameters.update(|state| {
         state.pending_restart = pending;
         state.version = version;
-        state.given = Some(LoadedConfiguration { run, user_settings, logical_mode, ..began_with });
+        state.given = Some(loaded);
     });
     Ok(())
 }
@@ -77,8 +77,11 @@ async fn apply_or_fall_back(
     session: &Session,
     wanted: &PostgresSettings,
     before: Option<PostgresSettings>,
-) -> anyhow::Result<()> {
-    let Err(error) = apply_configuration(context, session).await else { return Ok(()) };
+) -> anyhow::Result<ConfigInputs> {
+    let error = match apply_configuration(context, session, wanted).await {
+        Ok(loaded) => return Ok(loaded),
+        Err(error) => error,
+    };
     let Some(ReloadError::Problems(errors)) = error.downcast_ref() else { return Err(error) };
     let loaded = context.parameters.accepted_or(wanted);
     context.parameters.refuse(wanted, errors.into());
@@ -89,7 +92,7 @@ async fn apply_or_fall_back(
             continue;
         }
         context.parameters.fall_back(substitute, wanted, errors.into()).await?;
-        match apply_configuration(context, session).await {
+        match apply_configuration(context, session, wanted).await {
             Err(next) if matches!(next.downcast_ref(), Some(ReloadError::Problems(_))) => {}
             other => return other,
         }
@@ -120,15 +123,15 @@ async fn keep_logins_working(
     session: &Session,
     wanted: &PostgresSettings,
     before: Option<PostgresSettings>,
-) -> anyhow::Result<()> {
-    let loaded = context.parameters.accepted_or(wanted);
-    let Some(why) = try_login(context, &loaded).await? else { return Ok(()) };
+    loaded: ConfigInputs,
+) -> anyhow::Result<ConfigInputs> {
+    let Some(why) = try_login(context, &loaded.user_settings).await? else { return Ok(loaded) };
     // A start accepts parameters without trying them, so `before` can have the same mistake.
     for earlier in [before, context.parameters.get().proved].into_iter().flatten() {
         if try_login(context, &earlier).await?.is_none() {
             let errors = FileErrors { messages: vec![why], ..FileErrors::default() };
-            context.parameters.fall_back(earlier, &loaded, (&errors).into()).await?;
-            return apply_configuration(context, session).await;
+            context.parameters.fall_back(earlier, &loaded.user_settings, (&errors).into()).await?;
+            return apply_configuration(context, session, wanted).await;
         }
     }
     bail!("{why}; correct spec.postgres.parameters")
@@ -154,13 +157,20 @@ pub(crate) async fn parameter_floors(
     Ok(floors(&control, &settings.user.effective(), binaries.major()))
 }
 
-async fn apply_configuration(context: &Context, session: &Session) -> anyhow::Result<()> {
+/// Loads the accepted values, or `wanted` if there are none. Returns the inputs that it has rendered.
+async fn apply_configuration(
+    context: &Context,
+    session: &Session,
+    wanted: &PostgresSettings,
+) -> anyhow::Result<ConfigInputs> {
     let lowest = parameter_floors(context, in_recovery(session).await?).await?;
     context.server.facts.update(|facts| facts.floors = lowest);
     let facts = context.server.facts.get();
-    let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
+    let inputs = ConfigInputs::adopted(&context.input_sources()?, context.parameters.accepted_or(wanted));
+    let settings =
+        context.configuration_with(&inputs, facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
     settings.write(&context.server.layout).await?;
     // Reload even if no configuration file has changed, because the certificates may have changed.
     reload_strictly(&context.server.layout, session, SQL_TIMEOUT).await?;
-    Ok(())
+    Ok(inputs)
 }
