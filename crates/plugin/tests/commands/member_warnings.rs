@@ -18,7 +18,7 @@ fn add_condition(mock: &mut Mock, kind: &str, message: &str) {
 
 #[test]
 fn a_warning_needs_attention_unless_the_catalogue_calls_it_harmless() {
-    for (reason, code) in [("SettingsChanged", 1), ("OfANewerAgent", 1), ("DurabilityLowered", 0)] {
+    for (reason, code) in [("SettingsChanged", 3), ("OfANewerAgent", 3), ("DurabilityLowered", 0)] {
         warning_of_pg_1(reason).expect(code, "status", &format!("{reason}: the cause (on pg-1)"));
     }
 }
@@ -26,17 +26,17 @@ fn a_warning_needs_attention_unless_the_catalogue_calls_it_harmless() {
 #[test]
 fn a_warning_is_left_out_once_a_condition_says_the_same() {
     let mut mock = warning_of_pg_1("DivergedWalKept");
-    mock.expect(1, "status", "the cause");
+    mock.expect(3, "status", "the cause");
     add_condition(&mut mock, "DivergedMember", "pg-1 keeps WAL");
-    assert!(!mock.expect(1, "status", "pg-1 keeps WAL").contains("the cause"));
+    assert!(!mock.expect(3, "status", "pg-1 keeps WAL").contains("the cause"));
 
     let mut mock = warning_of_pg_1("VolumeNearlyFull");
     mock.cluster["status"]["members"] = json!([{"name": "pg-1", "problem": "little is left"}]);
     let mut for_another_cause = mock.clone();
     add_condition(&mut for_another_cause, "Degraded", "pg-2 is missing");
-    for_another_cause.expect(1, "status", "the cause");
+    for_another_cause.expect(3, "status", "the cause");
     add_condition(&mut mock, "Degraded", "pg-1 (little is left)");
-    assert!(!mock.expect(1, "status", "little is left").contains("the cause"));
+    assert!(!mock.expect(3, "status", "little is left").contains("the cause"));
 }
 
 #[test]

@@ -32,7 +32,8 @@ each_major!(each_kind_of_failure_is_found_and_ends_with_its_cure, async |lab| {
     let (history, now) = (RefCell::new(SubscriptionHistory::default()), Cell::new(Instant::default()));
     let expect = async |expected| {
         wait_until(&format!("the failure is {expected:?}"), async || {
-            tokio::time::sleep(Duration::from_millis(500)).await;
+            // A failed copy of a table is retried about once a second.
+            tokio::time::sleep(Duration::from_millis(1500)).await;
             let samples = sample_subscriptions(&session).await.unwrap();
             now.set(now.get().after(Duration::from_mins(1)));
             let failing = history.borrow_mut().observe(1, samples, now.get());
