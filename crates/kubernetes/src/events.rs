@@ -18,8 +18,9 @@ use tokio::time::Instant;
 /// A note is forgotten if it is not repeated for this long. kube's `Recorder` ends a series after the same time.
 const FORGOTTEN_AFTER: Duration = Duration::from_mins(6);
 /// How many notes one object and reason may have until some are forgotten. Further notes are only logged, so
-/// that a note whose numbers keep changing cannot flood the API server.
-const MAX_NOTES: usize = 20;
+/// that a note whose numbers keep changing cannot flood the API server. The limit is high, because
+/// one cause can affect many things at once, each with an Event of its own.
+const MAX_NOTES: usize = 128;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Severity {
@@ -124,7 +125,7 @@ mod tests {
         (EventRecorder::new(calls, "operator", "test"), log)
     }
 
-    async fn warn(events: &EventRecorder, pod: &str, reason: &str, note: &str) {
+    async fn warn(events: &EventRecorder, pod: &str, reason: &'static str, note: &str) {
         let pod = json!({"metadata": {"name": pod, "namespace": "shop", "uid": pod}});
         let pod: Pod = serde_json::from_value(pod).unwrap();
         events.publish(&pod, Severity::Warning, reason, "Reconcile", note).await;
@@ -149,17 +150,17 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn a_note_that_keeps_changing_is_limited_and_hides_no_other_event() {
         let (events, log) = recorder();
-        for left in 0..100 {
+        for left in 0..200 {
             warn(&events, "a", "Full", &format!("{left} left")).await;
         }
-        assert_eq!(sent(&log).len(), 20);
+        assert_eq!(sent(&log).len(), MAX_NOTES);
         warn(&events, "a", "Full", "0 left").await;
         warn(&events, "a", "Slow", "another reason").await;
         warn(&events, "b", "Full", "another object").await;
         tokio::time::advance(Duration::from_mins(6)).await;
         warn(&events, "a", "Full", "later").await;
         assert_eq!(
-            sent(&log)[20..],
+            sent(&log)[MAX_NOTES..],
             ["PATCH 0 left", "POST another reason", "POST another object", "POST later"]
         );
         assert_eq!(events.recent.lock().values().map(HashMap::len).collect::<Vec<_>>(), [1]);
