@@ -14,9 +14,10 @@ use ha::Instant;
 use parking_lot::Mutex;
 use serde::Serialize;
 
-/// A warning whose numbers have changed is announced again after a pause, which doubles each time.
+/// A warning whose numbers have changed is announced again after a pause, which doubles each time. It
+/// stays short, because the numbers may tell how soon a volume is full.
 const FIRST_PAUSE: Duration = Duration::from_secs(10);
-const LONGEST_PAUSE: Duration = Duration::from_hours(1);
+const LONGEST_PAUSE: Duration = Duration::from_mins(2);
 
 /// The findings, for the checks that set them and the main loop that reports them. Cheap to clone.
 #[derive(Debug, Clone, Default)]
@@ -202,7 +203,9 @@ mod tests {
         assert_eq!(all, ["0 MiB", "10 MiB", "30 MiB", "70 MiB"]);
         assert_eq!(findings.get().warnings.message(Reason::VolumeNearlyFull), Some("99 MiB"));
         assert_eq!(announced(&findings, 150), ["99 MiB"]);
-        assert!(announced(&findings, 10_000).is_empty());
+        assert!(announced(&findings, 200).is_empty());
+        findings.set(Reason::VolumeNearlyFull, Some("1 MiB".to_owned()));
+        assert_eq!(announced(&findings, 270), ["1 MiB"], "the pause has a limit");
     }
 
     #[test]
