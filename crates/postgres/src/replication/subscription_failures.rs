@@ -26,7 +26,8 @@ pub enum SubscriptionFailure {
     SyncErrors,
     /// The publisher cannot be reached or refuses, the slot is unusable, or no worker is free.
     NotReceiving,
-    /// `disable_on_error` has taken effect.
+    /// It is disabled, has `disable_on_error`, and keeps its slot. The counters cannot tell whether an error or
+    /// a user has disabled it, because a new primary starts with none.
     DisabledByError,
 }
 
@@ -53,7 +54,8 @@ pub async fn sample_subscriptions(session: &Session) -> Result<Vec<SubscriptionS
     // The counters of sync errors are found by a pattern, because their names depend on the major version. A
     // worker has no `received_lsn` until the publisher's first message, but it waits in its main loop by then.
     const QUERY: &str = "\
-SELECT s.oid, d.datname::text, s.subname::text, s.subenabled, s.subdisableonerr,
+SELECT s.oid, d.datname::text, s.subname::text, s.subenabled,
+       s.subdisableonerr AND s.subslotname IS NOT NULL,
        EXISTS (SELECT FROM pg_stat_subscription AS w LEFT JOIN pg_stat_activity AS a ON a.pid = w.pid
                 WHERE w.subid = s.oid AND w.relid IS NULL
                   AND (w.received_lsn IS NOT NULL OR a.wait_event = 'LogicalApplyMain')),
@@ -143,8 +145,7 @@ impl Course {
         };
         if !sample.is_enabled {
             self.trouble = None;
-            let is_by_error = sample.disables_on_error && new_error.is_some();
-            return is_by_error.then_some(SubscriptionFailure::DisabledByError);
+            return sample.disables_on_error.then_some(SubscriptionFailure::DisabledByError);
         }
         self.errors = sample.errors;
         let symptom = new_error.or((!sample.is_receiving).then_some(SubscriptionFailure::NotReceiving));
@@ -215,8 +216,9 @@ mod tests {
     }
 
     #[test]
-    fn a_subscription_that_a_user_has_disabled_is_no_failure() {
+    fn a_disabled_subscription_is_a_failure_only_if_errors_disable_it() {
         assert_eq!(results("aaaDd", false), "..a..");
-        assert_eq!(results(".Ddd.dd", true), ".DDD...");
+        assert_eq!(results(".Ddd.", true), ".DDD.");
+        assert_eq!(results("dd", true), "DD", "a new primary has not counted the error");
     }
 }

@@ -119,7 +119,7 @@ fn describe_failure(subscription: &Subscription, failure: SubscriptionFailure, p
         SubscriptionFailure::SyncErrors => ("keeps failing to make the first copy of a table", ""),
         SubscriptionFailure::NotReceiving => ("cannot stream from its publisher", ""),
         SubscriptionFailure::DisabledByError => {
-            ("is disabled after an error", ", then run ALTER SUBSCRIPTION … ENABLE")
+            ("is disabled, perhaps by disable_on_error", ", then run ALTER SUBSCRIPTION … ENABLE")
         }
     };
     format!(
