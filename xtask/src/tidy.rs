@@ -42,9 +42,10 @@ const IMPURE: [&str; 9] = [
 ];
 /// Crates, with the dependencies that they must not have outside tests. `kube` is not forbidden for `api`,
 /// which needs its CRD derive macro.
-const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 9] = [
+const FORBIDDEN_DEPENDENCIES: [(&str, &[&str]); 10] = [
     ("crates/backup", &["kube", "k8s-openapi", "kubernetes", "api", "ha", "postgres"]),
     ("crates/postgres", &["kube", "k8s-openapi", "kubernetes"]),
+    ("crates/import", &["kube", "k8s-openapi", "kubernetes"]),
     ("crates/kubernetes", &["postgres", "tokio-postgres"]),
     ("crates/api", &["tokio", "kubernetes", "postgres", "ha"]),
     ("crates/pki", &["kube", "tokio", "kubernetes", "postgres", "api"]),
@@ -292,7 +293,9 @@ mod tests {
         write("crates/session/src/lib.rs", "//! Good.\n");
         write("crates/postgres/src/lib.rs", "//! Good.\n");
         write("crates/postgres/Cargo.toml", "[dependencies]\nkube = \"5\"\n");
-        for name in ["backup", "kubernetes", "api", "pki", "wire", "operator", "session", "proxy", "plugin"] {
+        for name in
+            ["backup", "import", "kubernetes", "api", "pki", "wire", "operator", "session", "proxy", "plugin"]
+        {
             write(&format!("crates/{name}/Cargo.toml"), "[dependencies]\n");
         }
         write("tests/e2e/src/main.rs", &format!("//! Long.\n{}", "\n".repeat(MAX_LINES)));

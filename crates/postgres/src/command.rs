@@ -6,7 +6,7 @@ pub mod controldata;
 pub(crate) mod deadline;
 pub mod environment;
 pub mod initdb;
-pub(crate) mod pipe;
+pub mod pipe;
 pub mod process_work;
 pub(crate) mod procfs;
 pub mod program;

@@ -15,7 +15,6 @@
 //! | [`wal`] | timelines and the write-ahead log |
 //! | [`failover`], [`replication`] | the steps of a failover, standbys and slots |
 //! | [`catalog`] | what is created in the database |
-//! | [`import`] | the copy of databases from another server |
 //! | [`upgrade`] | conversion to a newer major version |
 //! | [`verification`] | verification of a restored database |
 
@@ -23,7 +22,6 @@ pub mod catalog;
 pub mod command;
 pub mod failover;
 pub mod files;
-pub mod import;
 pub mod replication;
 pub mod server;
 pub mod settings;

@@ -26,7 +26,7 @@ use crate::files::durable::{self, DurableError};
 use crate::files::layout::Layout;
 
 pub(crate) use hba::DatabaseAccess;
-pub(crate) use initdb_choices::{CHOICES as INITDB_CHOICES, replace as replace_initdb_choices};
+pub use initdb_choices::{CHOICES as INITDB_CHOICES, replace as replace_initdb_choices};
 pub(crate) use initdb_choices::{copy as copy_initdb_choices, keep as keep_initdb_choices};
 
 pub use hba::{
@@ -49,7 +49,7 @@ pub enum SettingError {
 }
 
 /// Appends a line `key = 'value'`.
-pub(crate) fn line(out: &mut String, key: &str, value: &str) -> Result<(), SettingError> {
+pub fn line(out: &mut String, key: &str, value: &str) -> Result<(), SettingError> {
     check_key(key)?;
     if value.chars().any(char::is_control) {
         return Err(SettingError::Value(key.to_owned()));

@@ -16,11 +16,12 @@ const FILTER_VARIABLES: [&str; 2] = ["MATRIARCH_LOG", "RUST_LOG"];
 
 const DEFAULT_FILTER: &str = "info,kube=warn,hyper=warn,rustls=warn,tower=warn";
 
-const OWN_CRATES: [&str; 12] = [
+const OWN_CRATES: [&str; 13] = [
     "agent",
     "api",
     "backup",
     "elector",
+    "import",
     "kubernetes",
     "listener",
     "operator",

@@ -53,10 +53,10 @@ pub use role::{PasswordSpec, RoleOptions, RolePassword, RoleSpec, ensure_role, r
 pub use search_path::list_in_extensions;
 pub use tenant::{RoleField, RoleReference, Tenant, UnexpectedRole, Verdict};
 
-pub(crate) use self::parameters::literals;
-pub(crate) use extensions::{EXTENSIONS, lacks_preload};
+pub use self::parameters::literals;
+pub use extensions::{EXTENSIONS, lacks_preload};
 pub(crate) use registry::REGISTRY_ROLE;
-pub(crate) use search_path::DEFAULT_PATH;
+pub use search_path::DEFAULT_PATH;
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -36,7 +36,7 @@ pub enum ModulesError {
 }
 
 /// Many providers create this extension unasked. Without its library, only its own view fails.
-pub(crate) const STATEMENTS: &str = "pg_stat_statements";
+pub const STATEMENTS: &str = "pg_stat_statements";
 
 /// The modules that are in use and do not work.
 #[derive(Debug, Default)]

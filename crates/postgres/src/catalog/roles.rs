@@ -234,7 +234,7 @@ fn is_reserved_role(name: &str) -> bool {
         || crate::replication::standbys::member_of(name).is_some()
 }
 
-pub(crate) async fn role_exists(session: &Session, role: &str) -> Result<bool, SqlError> {
+pub async fn role_exists(session: &Session, role: &str) -> Result<bool, SqlError> {
     const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)";
     session.value("find a role", QUERY, &[&role]).await
 }

@@ -23,15 +23,15 @@ const PIPE_BYTES: usize = 1 << 20;
 const WRITER_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone)]
-pub(crate) struct ProgramPipe {
-    pub(crate) writer: PgProgram,
-    pub(crate) reader: PgProgram,
+pub struct ProgramPipe {
+    pub writer: PgProgram,
+    pub reader: PgProgram,
 }
 
 impl ProgramPipe {
     /// Succeeds only if both programs do. The error is that of the program which has caused the failure. The
     /// pipe stalls if neither program works for `patience`.
-    pub(crate) async fn run(&self, patience: Duration) -> Result<(), ProgramError> {
+    pub async fn run(&self, patience: Duration) -> Result<(), ProgramError> {
         let (output, input) = io::pipe().map_err(cannot_run(&self.writer))?;
         // A smaller pipe only costs more context switches.
         let _ = rustix::pipe::fcntl_setpipe_size(&input, PIPE_BYTES);

@@ -55,7 +55,7 @@ impl ProcessWork {
         Some(Self::sum(workers.collect()).plus(own))
     }
 
-    pub(crate) fn sum(processes: Vec<i32>) -> Self {
+    pub fn sum(processes: Vec<i32>) -> Self {
         processes.into_iter().filter_map(Self::of_process).fold(Self::default(), Self::plus)
     }
 

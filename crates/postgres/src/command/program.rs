@@ -81,7 +81,7 @@ impl PgProgram {
 
     /// Ignores the other lines of standard error. Use this if the program may print secrets.
     #[must_use]
-    pub(crate) fn showing_only(self, shown_lines: fn(&str) -> Option<String>) -> Self {
+    pub fn showing_only(self, shown_lines: fn(&str) -> Option<String>) -> Self {
         Self { shown_lines, ..self }
     }
 
@@ -94,7 +94,7 @@ impl PgProgram {
     }
 
     /// The program is killed when its process handle is dropped.
-    pub(crate) fn command(&self) -> Command {
+    pub fn command(&self) -> Command {
         let container = std::env::vars_os();
         let environment = if self.like_server {
             environment::server_environment(container, &self.path)
@@ -185,7 +185,7 @@ impl PgProgram {
 }
 
 /// Calls `line` for each line. A carriage return also ends a line, because progress reports end in `\r`.
-pub(crate) async fn each_line(
+pub async fn each_line(
     source: Option<impl AsyncRead + Unpin>,
     mut line: impl FnMut(&str),
 ) -> Result<(), io::Error> {
@@ -219,17 +219,17 @@ fn emit(bytes: &[u8], line: &mut impl FnMut(&str)) {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct Tail(VecDeque<String>);
+pub struct Tail(VecDeque<String>);
 
 impl Tail {
-    pub(crate) fn push(&mut self, line: &str) {
+    pub fn push(&mut self, line: &str) {
         if self.0.len() == KEPT_LINES {
             self.0.pop_front();
         }
         self.0.push_back(line.to_owned());
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         self.0.iter().map(String::as_str).collect::<Vec<_>>().join("; ")
     }
 }

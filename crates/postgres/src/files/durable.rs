@@ -27,7 +27,7 @@ pub struct DurableError {
 }
 
 impl DurableError {
-    pub(crate) fn at(step: &'static str, path: &Path) -> impl Fn(io::Error) -> Self + Copy {
+    pub fn at(step: &'static str, path: &Path) -> impl Fn(io::Error) -> Self + Copy {
         move |source| Self { step, path: path.to_owned(), source }
     }
 }
@@ -187,7 +187,7 @@ pub(crate) async fn run_file_work_in_order<T: Send + 'static>(
 }
 
 /// Runs file work on a blocking thread, because a flush can take long.
-pub(crate) async fn run_off_thread<T: Send + 'static>(
+pub async fn run_off_thread<T: Send + 'static>(
     path: &Path,
     work: impl FnOnce() -> Result<T, DurableError> + Send + 'static,
 ) -> Result<T, DurableError> {

@@ -170,7 +170,7 @@ impl Layout {
     }
 }
 
-pub(crate) fn private_directory(path: &Path) -> Result<(), DurableError> {
+pub fn private_directory(path: &Path) -> Result<(), DurableError> {
     let failed = |step| DurableError::at(step, path);
     match fs::DirBuilder::new().mode(0o700).create(path) {
         Ok(()) => durable::sync_directory(durable::parent_directory(path))?,

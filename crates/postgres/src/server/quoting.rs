@@ -31,7 +31,7 @@ pub fn quote_identifier(name: &str) -> Result<String, IdentifierError> {
 }
 
 /// Quotes the name of a parameter, which may have several parts, such as `app.key`.
-pub(crate) fn quote_parameter(name: &str) -> Result<String, IdentifierError> {
+pub fn quote_parameter(name: &str) -> Result<String, IdentifierError> {
     Ok(name.split('.').map(quote_identifier).collect::<Result<Vec<_>, _>>()?.join("."))
 }
 
@@ -44,7 +44,7 @@ pub fn quote_literal(text: &str) -> Result<String, IdentifierError> {
 }
 
 /// Splits a list such as `search_path` into its names, as PostgreSQL does. `None` if it is malformed.
-pub(crate) fn split_names(list: &str) -> Option<Vec<String>> {
+pub fn split_names(list: &str) -> Option<Vec<String>> {
     if list.trim().is_empty() {
         return Some(Vec::new());
     }

@@ -109,16 +109,16 @@ pub struct Session {
 }
 
 #[derive(Debug, Clone)]
-pub(crate) struct SessionOptions<'a> {
-    pub(crate) database: &'a [u8],
-    pub(crate) encoding: &'static str,
+pub struct SessionOptions<'a> {
+    pub database: &'a [u8],
+    pub encoding: &'static str,
     /// `statement_timeout`; zero means none.
-    pub(crate) statement_timeout: Duration,
+    pub statement_timeout: Duration,
     /// What differs from [`SessionSettings::of_superuser`].
-    pub(crate) overrides: &'a [(&'static str, &'a str)],
+    pub overrides: &'a [(&'static str, &'a str)],
     /// A walsender does not count towards `max_connections`. It runs only [`Session::batch`] and
     /// [`Session::backend_pid`].
-    pub(crate) is_walsender: bool,
+    pub is_walsender: bool,
 }
 
 impl Default for SessionOptions<'_> {
@@ -190,7 +190,7 @@ impl Session {
         }
     }
 
-    pub(crate) async fn open_with(
+    pub async fn open_with(
         layout: &Layout,
         timeout: Duration,
         options: SessionOptions<'_>,
@@ -389,7 +389,7 @@ impl Drop for Session {
     }
 }
 
-pub(crate) fn column<T>(what: &'static str, row: &Row, index: usize) -> Result<T, SqlError>
+pub fn column<T>(what: &'static str, row: &Row, index: usize) -> Result<T, SqlError>
 where
     T: for<'a> FromSql<'a>,
 {

@@ -107,7 +107,7 @@ impl UpstreamServer {
 }
 
 /// One keyword of a connection string with its value, which may be any text.
-pub(crate) fn quote_pair(key: &str, value: &str) -> String {
+pub fn quote_pair(key: &str, value: &str) -> String {
     format!("{key}='{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 

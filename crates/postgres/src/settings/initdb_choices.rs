@@ -20,7 +20,7 @@ const FILE: &str = "initdb.conf";
 /// The parameters that are kept. The other values that `initdb` writes are either PostgreSQL's built-in
 /// defaults (sizes and limits) or set by the agent (`lc_messages` and `log_timezone`). Every major version
 /// must know them, because an upgrade keeps the file.
-pub(crate) const CHOICES: &[&str] = &[
+pub const CHOICES: &[&str] = &[
     "datestyle",
     "default_text_search_config",
     "lc_monetary",
@@ -46,7 +46,7 @@ pub(crate) fn keep(data: &Path) -> Result<(), DurableError> {
 }
 
 /// Replaces choices by the rendered lines `newer`. They apply when the configuration is next written.
-pub(crate) fn replace(data: &Path, newer: &str) -> Result<(), DurableError> {
+pub fn replace(data: &Path, newer: &str) -> Result<(), DurableError> {
     let replaced: Vec<_> = newer.lines().filter_map(name_in).collect();
     let older = lines(data)?;
     let kept = older.lines().filter(|line| name_in(line).is_some_and(|name| !replaced.contains(&name)));

@@ -79,7 +79,7 @@ impl SessionSettings {
     }
 
     /// For sessions that run users' SQL, which may rely on the other settings and on libraries.
-    pub(crate) fn for_users_sql(major: Option<Major>) -> Self {
+    pub fn for_users_sql(major: Option<Major>) -> Self {
         Self::from_tables(&[LIMITS], major)
     }
 
@@ -112,7 +112,8 @@ impl SessionSettings {
         self
     }
 
-    pub(crate) fn with_all(self, settings: &[(&'static str, &str)]) -> Self {
+    #[must_use]
+    pub fn with_all(self, settings: &[(&'static str, &str)]) -> Self {
         settings.iter().fold(self, |all, (name, value)| all.with(name, value))
     }
 

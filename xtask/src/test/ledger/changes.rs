@@ -27,7 +27,8 @@ const AFFECTED: [(&str, &str); 22] = [
     ("Dockerfile .github/ xtask/src/release xtask/src/images xtask/src/test/packaging", "packaging:"),
     ("xtask/rig/ xtask/src/rig xtask/src/golang xtask/src/conda", "environments:"),
     (
-        "crates/postgres/ crates/guard/ crates/backup/ crates/parameters/ crates/text/ tests/differential/",
+        "crates/postgres/ crates/import/ crates/guard/ crates/backup/ crates/parameters/ crates/text/ \
+         tests/differential/",
         "postgres: agent:",
     ),
     ("crates/agent/ crates/ha/ crates/kubernetes/ tests/agent/", "agent:"),

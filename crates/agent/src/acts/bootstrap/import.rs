@@ -99,9 +99,7 @@ async fn attempt_until_done(context: &Context, import: &Import, binaries: &Binar
             async { Box::pin(attempt::run_attempt(context, settings, import, &objects?, binaries)).await };
         let Err(error) = Box::pin(attempting).await else { break };
         tracing::warn!(error = format!("{error:#}"), "an attempt at the import has failed");
-        if let Some(bytes) =
-            report::obstacles_in(&error).and_then(postgres::import::survey::Obstacles::needed_bytes)
-        {
+        if let Some(bytes) = report::obstacles_in(&error).and_then(import::survey::Obstacles::needed_bytes) {
             // A volume that grows by itself does so now, and a later check passes.
             drop(expected_data.take());
             expected_data = Some(context.server.volume.expect_data(bytes));
@@ -109,7 +107,7 @@ async fn attempt_until_done(context: &Context, import: &Import, binaries: &Binar
         status.send_modify(|status| {
             status.obstacles = report::describe_failure(&error);
             retries.count_failure(status, began.elapsed(), Timestamp::now());
-            if error.downcast_ref().is_some_and(postgres::import::ImportError::would_recur) {
+            if error.downcast_ref().is_some_and(import::ImportError::would_recur) {
                 (status.phase, status.next_attempt) = (ImportPhase::GivenUp, None);
             }
         });

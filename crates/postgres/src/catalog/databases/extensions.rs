@@ -27,7 +27,7 @@ use crate::server::session::{Session, SqlError, column};
 use crate::settings::SUPERUSER;
 
 /// The default schema for extensions that are not marked as `trusted`.
-pub(crate) const EXTENSIONS: &str = "extensions";
+pub const EXTENSIONS: &str = "extensions";
 
 /// An extension is not tried again after PostgreSQL has crashed this many times in a row while creating it.
 pub(super) const MAX_CRASHES: u8 = 3;
@@ -312,7 +312,7 @@ fn as_role(role: &str, statement: &str) -> Result<String, DatabasesError> {
 }
 
 /// Whether the extension needs a preloaded library that this server has not loaded.
-pub(crate) async fn lacks_preload(session: &Session, name: &str) -> Result<bool, SqlError> {
+pub async fn lacks_preload(session: &Session, name: &str) -> Result<bool, SqlError> {
     const QUERY: &str = "SELECT current_setting('shared_preload_libraries')";
     if !PRELOADED.contains(&name) {
         return Ok(false);

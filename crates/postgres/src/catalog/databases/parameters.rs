@@ -73,7 +73,7 @@ async fn check_allowed(session: &Session, parameter: &str) -> Result<(), Databas
 }
 
 /// The value as `SET` takes it.
-pub(crate) fn literals(parameter: &str, value: &str) -> Result<String, DatabasesError> {
+pub fn literals(parameter: &str, value: &str) -> Result<String, DatabasesError> {
     if !LISTS_OF_NAMES.contains(&parameter) {
         return Ok(quote_literal(value)?);
     }

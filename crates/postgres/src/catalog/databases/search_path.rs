@@ -13,7 +13,7 @@ use crate::server::quoting::{quote_identifier, split_names};
 use crate::server::session::{Session, SqlError, column};
 
 /// PostgreSQL's default.
-pub(crate) const DEFAULT_PATH: &str = r#""$user", public"#;
+pub const DEFAULT_PATH: &str = r#""$user", public"#;
 
 /// Does nothing unless one of `extensions` is in the schema `extensions`.
 pub(super) async fn ensure_in_search_path(

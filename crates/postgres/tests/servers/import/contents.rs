@@ -1,7 +1,7 @@
 //! Tests that everything arrives exactly once, and that the source is only read.
 
+use import::{ImportStep, ImportedDatabase, SourceChanges};
 use postgres::Major;
-use postgres::import::{ImportStep, ImportedDatabase, SourceChanges};
 use postgres::server::quoting::quote_identifier;
 
 use super::fixture::ImportLab;

@@ -1,6 +1,6 @@
 //! Tests that a failure ends the import, says what to do, and leaves nothing on the source.
 
-use postgres::import::{ForeignServer, ImportStep, SslMode};
+use import::{ForeignServer, ImportStep, SslMode};
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixStream};

@@ -6,11 +6,11 @@ use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 
 use ha::Names;
-use postgres::files::durable;
-use postgres::import::{
+use import::{
     ForeignServer, ImportError, ImportPlan, ImportProgress, ImportReport, ImportedDatabase, SslMode,
     password_file_content,
 };
+use postgres::files::durable;
 use postgres::{Session, steps};
 
 use crate::common::{COPY_TIMEOUT, PgLab, PgMember, TestQueries, wait_until};

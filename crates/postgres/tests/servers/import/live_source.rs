@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use postgres::import::{ImportFailure, SourceChanges};
+use import::{ImportFailure, SourceChanges};
 
 use super::fixture::{ImportLab, message_of};
 use crate::common::{PgMember, TestQueries, each_major};

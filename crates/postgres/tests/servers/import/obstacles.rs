@@ -1,7 +1,7 @@
 //! Tests that the check of a source names all obstacles at once, and that its remedies work as they are printed.
 
-use postgres::import::survey::{Obstacle, Obstacles, survey_source};
-use postgres::import::{ImportFailure, ImportedDatabase};
+use import::survey::{Obstacle, Obstacles, survey_source};
+use import::{ImportFailure, ImportedDatabase};
 
 use super::fixture::ImportLab;
 use crate::common::{ShutdownMode, TestQueries, each_major};

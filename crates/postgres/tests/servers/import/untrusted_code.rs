@@ -1,7 +1,7 @@
 //! Tests that an import runs no code of the source's ordinary roles as superuser, unless they are trusted.
 
-use postgres::import::survey::{Obstacle, survey_source};
-use postgres::import::{ImportFailure, ImportStep};
+use import::survey::{Obstacle, survey_source};
+use import::{ImportFailure, ImportStep};
 
 use super::fixture::{ImportLab, message_of};
 use crate::common::{TestQueries, each_major};

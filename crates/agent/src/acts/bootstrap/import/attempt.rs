@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use api::{Import, Init, MemberSettings};
+use import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, ImportedDatabase};
 use postgres::Layout;
 use postgres::files::binaries::Binaries;
-use postgres::import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, ImportedDatabase};
 use tokio::sync::mpsc;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, ensure};
 use api::{Import, ImportSslMode};
+use import::{ClientCertificate, ForeignServer, SslMode, password_file_content};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
 use kubernetes::Calls;
 use postgres::files::durable;
-use postgres::import::{ClientCertificate, ForeignServer, SslMode, password_file_content};
 
 /// The name of the bundle beside the agent. The official images of PostgreSQL have none.
 pub(crate) const PUBLIC_AUTHORITIES: &str = "ca-certificates.crt";

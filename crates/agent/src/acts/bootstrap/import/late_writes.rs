@@ -2,7 +2,7 @@
 
 use anyhow::ensure;
 use api::{ImportSource, MemberSettings, ShortList};
-use postgres::import::{ImportReport, SourceChanges};
+use import::{ImportReport, SourceChanges};
 
 use super::report;
 use crate::acts::bootstrap::init_sql::wait_until_unwanted;

@@ -6,14 +6,14 @@ use std::path::PathBuf;
 use anyhow::Context as _;
 use api::settings::ClusterIdentity;
 use api::{ImportPhase, ImportStatus, ImportSummary, PostgresClusterStatus, ShortList};
+use import::survey::Obstacles;
+use import::{
+    ImportAmounts, ImportError, ImportFailure, ImportProgress, ImportReport, ImportStep, SourceChanges,
+};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kubernetes::FieldManager;
 use postgres::Layout;
 use postgres::files::off_thread;
-use postgres::import::survey::Obstacles;
-use postgres::import::{
-    ImportAmounts, ImportError, ImportFailure, ImportProgress, ImportReport, ImportStep, SourceChanges,
-};
 
 use super::{retries, turn};
 use crate::acts::context::Context;
