@@ -10,7 +10,9 @@
 //! just before its irreversible step.
 
 mod act;
+mod act_slot;
 mod decision_log;
+mod dispatch;
 mod ended_act;
 mod image_change;
 mod observe;
@@ -32,7 +34,6 @@ use kubernetes::client::Origin;
 use kubernetes::watch::Watch;
 use tokio::task::JoinHandle;
 
-use crate::acts::act_slot::ActSlot;
 use crate::acts::context::Context;
 use crate::acts::major_upgrade::jobs::UpgradeJobs;
 use crate::acts::upkeep::UpkeepTimes;
@@ -47,6 +48,7 @@ use crate::routes::member_pods::MemberPods;
 use crate::server::crash_loop::CrashLoop;
 use crate::server::postgres_probe::PostgresProbe;
 use crate::server::postmaster::Postmaster;
+use act_slot::ActSlot;
 use decision_log::DecisionLog;
 use image_change::ImageChange;
 use pod_termination::{PodTermination, Work};

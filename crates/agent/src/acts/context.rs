@@ -72,21 +72,21 @@ pub(crate) struct ActMemory {
     /// The leader compares the roles' passwords with their Secrets. It compares again when a Secret changes
     /// or PostgreSQL restarts. To notice both, it keeps `(run, secrets)` of the last comparison here. `run`
     /// is `ServerFacts::run`, a counter of PostgreSQL's starts and stops.
-    pub(super) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
+    pub(crate) compared_secrets: Mutex<Option<(u64, PasswordSecrets)>>,
     /// The leader to stream from after a rewind. The rewound directory needs that leader's WAL to become
     /// consistent.
-    pub(super) upstream_after_rewind: Mutex<Option<Upstream>>,
+    pub(crate) upstream_after_rewind: Mutex<Option<Upstream>>,
     /// The last attempt to create the cluster's first data directory, if that attempt failed.
     pub(crate) failed_attempt: FailedAttempt,
     /// The state of the import, while it is this member's turn.
     pub(crate) import: tokio::sync::watch::Sender<api::ImportStatus>,
     pub(crate) first_checkpoint: FirstCheckpoint,
     pub(crate) clones: CloneHistory,
-    pub(super) logical_slots: SlotMemory,
+    pub(crate) logical_slots: SlotMemory,
 }
 
 /// An act counts as running until this guard is dropped.
-pub(super) struct ActGuard<'a>(&'a Context);
+pub(crate) struct ActGuard<'a>(&'a Context);
 
 impl Drop for ActGuard<'_> {
     fn drop(&mut self) {
@@ -97,7 +97,7 @@ impl Drop for ActGuard<'_> {
 }
 
 impl Context {
-    pub(super) fn begin_act(&self) -> ActGuard<'_> {
+    pub(crate) fn begin_act(&self) -> ActGuard<'_> {
         self.server.acts.count_start();
         ActGuard(self)
     }
@@ -227,7 +227,7 @@ impl Context {
     }
 
     /// Like [`Self::configuration`], with inputs that the caller has gathered.
-    pub(super) fn configuration_with(
+    pub(crate) fn configuration_with(
         &self,
         inputs: &ConfigInputs,
         upstream: Option<&Upstream>,

@@ -7,13 +7,13 @@
 //! | start, or the way back | [`outcome`] | the same members |
 //! | finish | [`jobs`] | the leader, in the new image |
 
-pub(super) mod attempt;
+pub(crate) mod attempt;
 mod check;
 pub(super) mod continuity;
 pub(crate) mod jobs;
 mod obstacles;
-pub(super) mod outcome;
-pub(super) mod pause_clock;
+pub(crate) mod outcome;
+pub(crate) mod pause_clock;
 mod state;
 
 use std::sync::Arc;

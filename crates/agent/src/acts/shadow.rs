@@ -139,7 +139,7 @@ pub(crate) fn observe(context: &Context) -> (bool, Option<ha::Spool>) {
 }
 
 /// A failure becomes the shadow's problem instead of failing the act, which may also have to start PostgreSQL.
-pub(super) async fn receive(context: &Context, from: &Upstream) {
+pub(crate) async fn receive(context: &Context, from: &Upstream) {
     if let Err(error) = start_receiving(context, from).await {
         let error = format!("{error:#}");
         tracing::warn!(error, "the shadow cannot start its stream");
@@ -160,7 +160,7 @@ async fn start_receiving(context: &Context, from: &Upstream) -> anyhow::Result<(
     started
 }
 
-pub(super) async fn trim_spool(context: &Context, to: Position) -> anyhow::Result<()> {
+pub(crate) async fn trim_spool(context: &Context, to: Position) -> anyhow::Result<()> {
     receiver::stop(&context.shadow).await;
     let shadow = Arc::clone(&context.shadow);
     // A thread of its own keeps the lock even if the act is cancelled.
@@ -193,7 +193,7 @@ pub(super) async fn discard_spool(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Runs a clone that replaces the data directory, but gives it up if a shadow is held meanwhile.
-pub(super) async fn clone_unless_held(
+pub(crate) async fn clone_unless_held(
     context: &Context,
     clone: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {

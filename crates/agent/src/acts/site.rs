@@ -30,7 +30,7 @@ use ha::site::SiteStep;
 
 use super::context::Context;
 pub(crate) use duties::{assign_duties, is_partner_switching};
-pub(super) use feed::without_feed;
+pub(crate) use feed::without_feed;
 pub(crate) use shared::{SharedSite, SiteFacts};
 use tasks::SiteConfig;
 pub(crate) use tasks::start;
@@ -42,7 +42,7 @@ pub(super) fn is_standby_site(context: &Context) -> bool {
 }
 
 /// Carries out an act that the protocol has ordered.
-pub(super) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Result<()> {
+pub(crate) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Result<()> {
     match step {
         SiteStep::Resign(notices) => tenure::resign(context, notices).await,
         SiteStep::Join(start) => Box::pin(tenure::join(context, *start)).await,

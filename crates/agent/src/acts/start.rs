@@ -4,7 +4,7 @@
 //! files of an unfinished promotion are removed (P11). A primary starts only if a fresh read of the record
 //! names this life as leader, and if the control file shows the record's timeline (§4, P24).
 
-pub(super) mod room;
+pub(crate) mod room;
 
 use std::ffi::OsString;
 use std::time::Duration;
@@ -46,7 +46,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// Starts a standby without an upstream. A rewound directory is the exception: it needs WAL to become
 /// consistent, so it streams from the leader that it was rewound to.
-pub(super) async fn start_standby(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn start_standby(context: &Context) -> anyhow::Result<()> {
     if context.promise.get().page_damage.is_some() {
         // What an interrupted repair has copied would leave no room for the next one.
         super::repair::clone::remove_unfinished(&context.server.layout).await?;
@@ -109,7 +109,7 @@ pub(super) async fn launch_standby(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Starts a primary behind a closed gate.
-pub(super) async fn start_primary(
+pub(crate) async fn start_primary(
     context: &Context,
     fence: &FenceToken,
     names: &Names,

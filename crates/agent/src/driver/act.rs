@@ -9,10 +9,10 @@ use ha::{
     Swap, View,
 };
 
-use super::Driver;
-use crate::acts::act_slot::SlotAct;
+use super::act_slot::SlotAct;
+use super::{Driver, dispatch};
 use crate::acts::site;
-use crate::acts::{self, upkeep};
+use crate::acts::upkeep;
 use crate::protocol_state::record::SwapOutcome;
 
 /// Committing the epoch wakes the operator and the old leader, and makes every member flush its promise. The clients
@@ -92,7 +92,7 @@ impl Driver {
         };
         let tokens: Vec<FenceToken> = actions.iter().filter_map(token_of).collect();
         let context = Arc::clone(&self.context);
-        let run = move |actions| async move { Box::pin(acts::run_actions(&context, actions)).await };
+        let run = move |actions| async move { Box::pin(dispatch::run_actions(&context, actions)).await };
         if !actions.is_empty() && !self.act_slot.offer_actions(actions, now, run) {
             // The act did not start, so keep its fence token for the next try.
             for fence in tokens {

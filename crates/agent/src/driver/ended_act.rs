@@ -4,7 +4,7 @@ use api::health::Reason;
 use ha::ServerActionKind;
 
 use super::Driver;
-use crate::acts::act_slot::{EndedAct, SlotAct};
+use super::act_slot::{EndedAct, SlotAct};
 use crate::acts::upkeep::Upkeep;
 
 impl Driver {

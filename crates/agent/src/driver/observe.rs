@@ -6,8 +6,8 @@ use api::MemberSettings;
 use ha::{Instant, Postgres, ServerActionKind, View, VolumeView};
 
 use super::Driver;
+use super::act_slot::SlotAct;
 use super::view::{self, LoopState};
-use crate::acts::act_slot::SlotAct;
 use crate::acts::site;
 use crate::acts::upkeep::Upkeep;
 use crate::protocol_state::reader::known_record;

@@ -14,6 +14,7 @@ use kubernetes::record::RecordStore;
 use kubernetes::watch::{Watch, WatchClient};
 
 use super::Driver;
+use super::act_slot::ActSlot;
 use super::decision_log::DecisionLog;
 use super::image_change::ImageChange;
 use super::pod_termination::PodTermination;
@@ -22,7 +23,6 @@ use super::record_upkeep::RecordUpkeep;
 use super::switchover_checkpoints::SwitchoverCheckpoints;
 use super::wakeups::Wakeups;
 use crate::acts::act_progress::ActProgress;
-use crate::acts::act_slot::ActSlot;
 use crate::acts::bootstrap::import;
 use crate::acts::collations::ImageCheck;
 use crate::acts::collations::monitor::monitor_collations;

@@ -13,7 +13,7 @@ const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(60);
 
 /// Frees space if `action` leads to a start and needs it. This comes first, because even the promise needs space.
 /// After a failure the action is tried all the same, and reports its own error.
-pub(in crate::acts) async fn make_room_for(context: &Context, action: &ServerAction) {
+pub(crate) async fn make_room_for(context: &Context, action: &ServerAction) {
     let server = &context.server;
     if !is_stopped(context) {
         return;
@@ -66,7 +66,7 @@ async fn free_if_short(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Removes old WAL before clients can use up the room that the checkpoint needs.
-pub(in crate::acts) async fn checkpoint_if_short(context: &Context) {
+pub(crate) async fn checkpoint_if_short(context: &Context) {
     let Some(&segment) = context.server.known_segment_size.get() else { return };
     let layout = context.server.layout.clone();
     if off_thread::run(move || reserve::keep(&layout, segment)).await.unwrap_or(true) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 use ha::{Instant, ServerAction, ServerActionKind, StopMode};
 use tokio::task::JoinHandle;
 
-use super::upkeep::Upkeep;
+use crate::acts::upkeep::Upkeep;
 
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
 const MAX_BACKOFF: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ const SLOW_SEAL: Duration = Duration::from_millis(300);
 
 /// The kind of work that runs in the slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum SlotAct {
+pub(super) enum SlotAct {
     /// A list of actions that the protocol has decided on. The kind of its first action identifies the list.
     Protocol(ServerActionKind),
     Upkeep(Upkeep),
@@ -32,13 +32,13 @@ pub(crate) enum SlotAct {
 
 impl SlotAct {
     /// Whether this act starts or restarts PostgreSQL.
-    pub(crate) fn starts_postgres(self) -> bool {
+    pub(super) fn starts_postgres(self) -> bool {
         use ServerActionKind::{StartPrimary, StartStandby};
         matches!(self, Self::Protocol(StartPrimary | StartStandby) | Self::Upkeep(Upkeep::Restart))
     }
 
     /// Whether this act repeats although nothing has changed.
-    pub(crate) fn is_periodic(self) -> bool {
+    pub(super) fn is_periodic(self) -> bool {
         matches!(
             self,
             Self::Upkeep(task) if task.is_periodic()
@@ -46,7 +46,7 @@ impl SlotAct {
     }
 
     /// The name in logs, Events and `/status`.
-    pub(crate) fn name(self) -> &'static str {
+    pub(super) fn name(self) -> &'static str {
         match self {
             Self::Protocol(kind) => kind.name(),
             Self::Upkeep(due) => due.name(),
@@ -54,7 +54,7 @@ impl SlotAct {
     }
 
     /// What the act does, for users.
-    pub(crate) fn activity(self) -> &'static str {
+    pub(super) fn activity(self) -> &'static str {
         match self {
             Self::Protocol(kind) => kind.activity(),
             Self::Upkeep(due) => due.activity(),
@@ -63,7 +63,7 @@ impl SlotAct {
 }
 
 #[derive(Debug, Default)]
-pub(crate) struct ActSlot {
+pub(super) struct ActSlot {
     running: Option<RunningAct>,
     /// When the last promotion ended, successfully or not.
     promoted_at: Option<Instant>,
@@ -94,16 +94,16 @@ const SEAL_URGENCY: u8 = 2;
 const PROMOTION: SlotAct = SlotAct::Protocol(ServerActionKind::Promote);
 
 #[derive(Debug)]
-pub(crate) struct EndedAct {
-    pub(crate) act: SlotAct,
-    pub(crate) outcome: anyhow::Result<()>,
-    pub(crate) took: Duration,
+pub(super) struct EndedAct {
+    pub(super) act: SlotAct,
+    pub(super) outcome: anyhow::Result<()>,
+    pub(super) took: Duration,
 }
 
 impl ActSlot {
     /// Starts one act that runs `actions` in order, and returns whether it did. A busy slot accepts the act
     /// only if it is more urgent or makes the running act obsolete. An act in backoff waits.
-    pub(crate) fn offer_actions<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
+    pub(super) fn offer_actions<F: Future<Output = anyhow::Result<()>> + Send + 'static>(
         &mut self,
         mut actions: Vec<ServerAction>,
         now: Instant,
@@ -121,7 +121,7 @@ impl ActSlot {
 
     /// Offers a maintenance task under the same rules as [`Self::offer_actions`]. A more urgent act of the
     /// protocol may later replace the task.
-    pub(crate) fn offer_upkeep<F>(&mut self, due: Upkeep, now: Instant, work: F) -> bool
+    pub(super) fn offer_upkeep<F>(&mut self, due: Upkeep, now: Instant, work: F) -> bool
     where
         F: Future<Output = anyhow::Result<()>> + Send + 'static,
     {
@@ -174,12 +174,12 @@ impl ActSlot {
 
     /// Returns the action of the running act that needs exclusive access to the data directory, if any. The
     /// protocol sees such an action as `Postgres::Busy`.
-    pub(crate) fn busy_with(&self) -> Option<ServerActionKind> {
+    pub(super) fn busy_with(&self) -> Option<ServerActionKind> {
         let running = self.running.as_ref()?;
         running.actions.iter().map(ServerAction::kind).find(|kind| owns_data_directory(*kind))
     }
 
-    pub(crate) fn is_starting_postgres(&self) -> bool {
+    pub(super) fn is_starting_postgres(&self) -> bool {
         self.running.as_ref().is_some_and(|running| {
             running.actions.iter().any(|action| {
                 matches!(action, ServerAction::StartStandby | ServerAction::StartPrimary { .. })
@@ -187,12 +187,12 @@ impl ActSlot {
         })
     }
 
-    pub(crate) fn running_act(&self) -> Option<SlotAct> {
+    pub(super) fn running_act(&self) -> Option<SlotAct> {
         self.running.as_ref().map(|running| running.act)
     }
 
     /// See [`ha::View::sealing`]. The usual seal is too quick to be worth an announcement.
-    pub(crate) fn is_sealing_slowly(&self, now: Instant) -> bool {
+    pub(super) fn is_sealing_slowly(&self, now: Instant) -> bool {
         self.running.as_ref().is_some_and(|running| {
             matches!(
                 running.act,
@@ -206,7 +206,7 @@ impl ActSlot {
     }
 
     /// Returns an act that keeps failing and is still retried, and its last error.
-    pub(crate) fn repeated_failure(&self, now: Instant) -> Option<(SlotAct, &str)> {
+    pub(super) fn repeated_failure(&self, now: Instant) -> Option<(SlotAct, &str)> {
         let is_current = |act: SlotAct, failure: &ActFailure| match &self.running {
             Some(retry) if retry.act == act => now.since(retry.since) < failure.longest * 2 + RETRY_MARGIN,
             _ => now.since(failure.at) < FORGOTTEN_AFTER,
@@ -219,18 +219,18 @@ impl ActSlot {
     }
 
     /// Call this when the cause of an act's failures has been corrected.
-    pub(crate) fn forget_failures(&mut self, act: SlotAct) {
+    pub(super) fn forget_failures(&mut self, act: SlotAct) {
         self.failures.remove(&act);
     }
 
     /// Whether a promotion overlaps the probe of PostgreSQL that began at `probed_at`. Such a probe may still
     /// show a standby. If that were taken for a failed promotion, the peers would hold a needless election.
-    pub(crate) fn may_be_promoting(&self, probed_at: Instant) -> bool {
+    pub(super) fn may_be_promoting(&self, probed_at: Instant) -> bool {
         self.running_act() == Some(PROMOTION) || self.promoted_at.is_some_and(|at| probed_at < at)
     }
 
     /// Waits for the running act to end, or forever if there is none. Cancel safe.
-    pub(crate) async fn wait_for_end(&mut self, clock: impl Fn() -> Instant) -> EndedAct {
+    pub(super) async fn wait_for_end(&mut self, clock: impl Fn() -> Instant) -> EndedAct {
         let Some(running) = &mut self.running else { return std::future::pending().await };
         let outcome = (&mut running.task).await.unwrap_or_else(|error| Err(error.into()));
         let now = clock();
