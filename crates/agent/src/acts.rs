@@ -8,16 +8,12 @@
 //! - It is idempotent: repeating a successful act changes nothing.
 
 pub(crate) mod act_progress;
-pub(crate) mod bootstrap;
 pub(crate) mod collations;
 pub(crate) mod context;
-pub(crate) mod major_upgrade;
-mod promises;
+pub(crate) mod promises;
 mod record_checks;
 pub(crate) mod repair;
 pub(crate) mod replication;
-pub(crate) mod shadow;
-pub(crate) mod site;
 pub(crate) mod start;
 pub(crate) mod stop;
 pub(crate) mod upkeep;

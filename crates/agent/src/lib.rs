@@ -14,14 +14,17 @@
 
 mod acts;
 mod backups;
+mod bootstrap;
 #[allow(clippy::disallowed_methods, reason = "other processes")]
 pub mod cli;
 pub mod clock;
 pub mod configuration;
 mod databases;
+mod delayed;
 mod driver;
 #[cfg(test)]
 mod fixtures;
+mod major_upgrade;
 mod member;
 pub mod peers;
 mod protocol_state;
@@ -29,6 +32,7 @@ mod proxies;
 pub mod reporting;
 mod routes;
 pub mod server;
+mod sites;
 #[allow(clippy::disallowed_methods, reason = "another process")]
 pub mod supervisor;
 

@@ -7,7 +7,7 @@
 
 mod extensions;
 pub(crate) mod monitor;
-pub(super) mod platform;
+pub(crate) mod platform;
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -87,7 +87,7 @@ impl ImageCheck {
 }
 
 /// The image of a new major version is judged by the upgrade's check, so the note about its predecessor must go.
-pub(super) async fn forget_previous_image(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn forget_previous_image(context: &Context) -> anyhow::Result<()> {
     let passed_pod = Some(context.config.pod_uid.clone());
     CollationNote { passed_pod, ..CollationNote::default() }.store(&context.server.layout).await?;
     context.image_check.is_pending.store(false, Ordering::Release);

@@ -17,21 +17,21 @@ use postgres::files::binaries::Binaries;
 use postgres::settings::{GateState, ServerSettings};
 
 use super::act_progress::ActProgress;
-use super::bootstrap::init_attempt::FailedAttempt;
 use super::collations::ImageCheck;
-use super::major_upgrade::SharedUpgrade;
 use super::repair::futile_clones::CloneHistory;
 use super::replication::first_checkpoint::FirstCheckpoint;
 use super::replication::logical_slots::{self, SlotMemory};
-use super::shadow::Shadow;
 use crate::acts::upkeep::access::KnownAccess;
 use crate::backups::BackupContext;
+use crate::bootstrap::init_attempt::FailedAttempt;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::{ClusterConfigWatch, PasswordSecrets};
 use crate::configuration::hba_secret;
 use crate::configuration::parameters::{Parameters, ValidationExtent};
 use crate::configuration::server_settings::{ConfigInputs, InputSources, PodSettings, RoleSettings, render};
 use crate::databases::ManagedDatabases;
+use crate::delayed::Shadow;
+use crate::major_upgrade::SharedUpgrade;
 use crate::member::findings::SharedFindings;
 use crate::peers::Channel;
 use crate::protocol_state::promise::PromiseStore;
@@ -63,7 +63,7 @@ pub(crate) struct Context {
     pub(crate) memory: ActMemory,
     pub(crate) shadow: Arc<Shadow>,
     pub(crate) upgrade: SharedUpgrade,
-    pub(crate) site: super::site::SharedSite,
+    pub(crate) site: crate::sites::SharedSite,
 }
 
 /// What one act leaves for a later one.

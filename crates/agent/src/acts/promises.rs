@@ -81,7 +81,7 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
 }
 
 /// Like [`promise_to_follow`], but gives PostgreSQL no upstream.
-pub(super) async fn promise_to_receive(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
+pub(crate) async fn promise_to_receive(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
     let record = ensure_recorded_leader(context, upstream)?;
     let promise = context.promise.get();
     ensure!(

@@ -20,13 +20,13 @@ use postgres::files::off_thread;
 use postgres::server::session::ConnectError;
 use postgres::settings::{GateState, ServerTls, floors};
 
-use super::bootstrap::import;
 use super::collations::{self, check_new_image};
 use super::promises::{keep_won_record, note_recorded_data, promise_to_follow};
 use super::record_checks::{ensure_recorded_leader, ensure_still_won};
 use super::repair::upstream_after_rewind::{self, ensure_same_timeline};
 use super::replication::gate::set_outgoing_gate;
 use crate::acts::context::Context;
+use crate::bootstrap::import;
 use crate::clock;
 use crate::configuration::launched;
 use crate::configuration::parameters::ValidationExtent;
@@ -189,7 +189,7 @@ async fn wait_for_certificate(tls: &ServerTls) -> anyhow::Result<()> {
 
 /// Writes the whole configuration. For a standby, pass `control`: the control file holds the last primary's
 /// values of parameters such as `max_connections`, and the standby's values must not be lower.
-pub(super) async fn write_configuration(
+pub(crate) async fn write_configuration(
     context: &Context,
     control: Option<&ControlData>,
     names: &Names,
@@ -213,12 +213,12 @@ pub(super) async fn write_configuration(
     Ok(())
 }
 
-pub(super) async fn launch_postmaster(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
+pub(crate) async fn launch_postmaster(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
     launch_with_parameters(context, binaries, &[]).await
 }
 
 /// Launches the postmaster with parameters, such as `archive_mode=on`, that override the configuration files.
-pub(super) async fn launch_with_parameters(
+pub(crate) async fn launch_with_parameters(
     context: &Context,
     binaries: &Binaries,
     parameters: &[String],
@@ -247,7 +247,7 @@ pub(super) async fn launch_with_parameters(
 
 /// Waits until the server is up, as long as it makes progress. If the server hangs, for example in a library,
 /// kills it and restores the last parameters that worked.
-pub(super) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn wait_until_up(context: &Context) -> anyhow::Result<()> {
     let sample = context.sample_server_work("recovering", STALL_TIMEOUT);
     match Box::pin(run_unless_stalled(wait_for_session(context), sample)).await {
         Ok(answered) => answered,

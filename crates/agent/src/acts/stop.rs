@@ -138,7 +138,7 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
 
 /// Stops a primary and lets it exit by itself, because a major upgrade needs every standby and every consumer
 /// of a slot to have all its WAL. Calls `on_pause` when clients begin to wait.
-pub(super) async fn stop_for_upgrade(context: &Context, on_pause: impl FnOnce()) -> anyhow::Result<()> {
+pub(crate) async fn stop_for_upgrade(context: &Context, on_pause: impl FnOnce()) -> anyhow::Result<()> {
     let session = prepare_stop(context).await?;
     on_pause();
     let _holding = context.proxies.hold_transactions().await;

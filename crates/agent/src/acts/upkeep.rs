@@ -62,7 +62,7 @@ pub(crate) fn next_upkeep(
         let may_change = || {
             !context.access.has_no_teams(run)
                 || is_fed(view)
-                || super::shadow::is_shadow(context)
+                || crate::delayed::is_shadow(context)
                 || context.cluster_config.get().databases.is_some()
         };
         is_open && times.may_start(Upkeep::Access, run, now) && may_change()
@@ -189,7 +189,7 @@ pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result
     let _acting = context.begin_act();
     match due {
         Upkeep::EndOfLog => {
-            super::site::without_feed(context, Box::pin(seal::find_end_of_log(context))).await
+            crate::sites::without_feed(context, Box::pin(seal::find_end_of_log(context))).await
         }
         Upkeep::Configure => configure::update_configuration(context).await,
         Upkeep::Checkpoint => {

@@ -58,7 +58,7 @@ pub fn install(install: &Install) -> anyhow::Result<()> {
         write_atomically(path, 0o644, |file| file.write_all(text.as_bytes()))
             .with_context(|| format!("cannot write {}", path.display()))?;
     }
-    let bundle = crate::acts::bootstrap::import::credentials::PUBLIC_AUTHORITIES;
+    let bundle = crate::bootstrap::import::credentials::PUBLIC_AUTHORITIES;
     if let Ok(mut from) = File::open(Path::new(api::names::paths::PGBACKREST_IN_IMAGE).join(bundle)) {
         write_atomically(&install.to.join(bundle), 0o644, |file| io::copy(&mut from, file).map(drop))
             .context("cannot copy the public CA certificates")?;

@@ -11,9 +11,9 @@ use ha::{
 
 use super::act_slot::SlotAct;
 use super::{Driver, dispatch};
-use crate::acts::site;
 use crate::acts::upkeep;
 use crate::protocol_state::record::SwapOutcome;
+use crate::sites;
 
 /// Committing the epoch wakes the operator and the old leader, and makes every member flush its promise. The clients
 /// that wait for the gate go first.
@@ -52,7 +52,7 @@ impl Driver {
             self.act_slot.forget_failures(SlotAct::Protocol(ServerActionKind::Initialise));
         }
         self.context.shadow.limit_release(decision.release_up_to);
-        site::assign_duties(&self.context, view, decision.site, announcement, now);
+        sites::assign_duties(&self.context, view, decision.site, announcement, now);
         self.start_actions(on_server, now);
         self.switchover_checkpoints.start_if_due(
             &self.context,

@@ -2,12 +2,13 @@
 
 use ha::ServerAction;
 
-use crate::acts::bootstrap::{initialise, provision};
 use crate::acts::context::Context;
-use crate::acts::major_upgrade::{attempt, outcome, pause_clock};
 use crate::acts::repair::{catch_up, clone, rewind};
 use crate::acts::replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
-use crate::acts::{shadow, site, start, stop};
+use crate::acts::{start, stop};
+use crate::bootstrap::{initialise, provision};
+use crate::major_upgrade::{attempt, outcome, pause_clock};
+use crate::{delayed, sites};
 
 pub(super) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
     let _acting = context.begin_act();
@@ -34,7 +35,7 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::WipeUnrecorded => initialise::wipe_unrecorded(context).await,
         ServerAction::Clone { from } => clone::clone_to_empty_volume(context, &from).await,
         ServerAction::Reclone { from, diverged } => {
-            shadow::clone_unless_held(context, Box::pin(clone::replace_by_clone(context, &from, diverged)))
+            delayed::clone_unless_held(context, Box::pin(clone::replace_by_clone(context, &from, diverged)))
                 .await
         }
         ServerAction::ReplaceDamaged { from } => Box::pin(clone::replace_damaged(context, &from)).await,
@@ -45,9 +46,9 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
         ServerAction::FetchWal { from } => Box::pin(catch_up::fetch_wal(context, &from)).await,
         ServerAction::Stop { mode } => stop::stop_postgres(context, mode).await,
         ServerAction::Seal { below } => {
-            site::without_feed(context, Box::pin(seal::seal(context, below))).await
+            sites::without_feed(context, Box::pin(seal::seal(context, below))).await
         }
-        ServerAction::Site { step } => Box::pin(site::run_step(context, step)).await,
+        ServerAction::Site { step } => Box::pin(sites::run_step(context, step)).await,
         ServerAction::Promote { fence, timeline, names } => {
             Box::pin(promote::promote(context, &fence, timeline, &names)).await
         }
@@ -60,10 +61,10 @@ async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<(
             gate::open_to_clients(context).await.inspect(|()| pause_clock::note_end(context))
         }
         ServerAction::Receive { from } => {
-            shadow::receive(context, &from).await;
+            delayed::receive(context, &from).await;
             Ok(())
         }
-        ServerAction::TrimSpool { to } => shadow::trim_spool(context, to).await,
+        ServerAction::TrimSpool { to } => delayed::trim_spool(context, to).await,
         ServerAction::StopForUpgrade { system_identifier } => {
             attempt::stop_leader(context, system_identifier).await
         }

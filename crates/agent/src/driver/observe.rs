@@ -8,9 +8,9 @@ use ha::{Instant, Postgres, ServerActionKind, View, VolumeView};
 use super::Driver;
 use super::act_slot::SlotAct;
 use super::view::{self, LoopState};
-use crate::acts::site;
 use crate::acts::upkeep::Upkeep;
 use crate::protocol_state::reader::known_record;
+use crate::sites;
 
 impl Driver {
     pub(super) fn observe(&mut self, wanted: &MemberSettings, now: Instant) -> View {
@@ -31,7 +31,7 @@ impl Driver {
             sealing: self.act_slot.is_sealing_slowly(now),
         };
         let mut view = view::gather(&self.context, wanted, loop_state);
-        site::add_to_view(&self.context, wanted, &mut view);
+        sites::add_to_view(&self.context, wanted, &mut view);
         // The act sets this itself, but its task may not have run yet.
         view.upgrade.needs_revert |= self.act_slot.busy_with() == Some(ServerActionKind::Convert);
         self.image_change.defer_termination(&mut view, &self.context.record, now);

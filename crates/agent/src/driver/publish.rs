@@ -9,9 +9,8 @@ use api::health::Reason;
 use ha::{Announcement, Decision, Instant, Postgres, ServerActionKind, View};
 
 use super::{Driver, image_change};
-use crate::acts::bootstrap::import;
-use crate::acts::shadow;
-use crate::acts::site;
+use crate::bootstrap::import;
+use crate::delayed;
 use crate::member::findings::Findings;
 use crate::peers::MemberNotes;
 use crate::protocol_state::reader::known_record;
@@ -19,6 +18,7 @@ use crate::reporting::cluster_status::leader_report::LeaderReport;
 use crate::reporting::member_problem::Failure;
 use crate::reporting::member_problem::rejected_connections::explain_rejected_connections;
 use crate::reporting::reporter::Activity;
+use crate::sites;
 
 impl Driver {
     /// Returns what this member has announced to its peers.
@@ -121,7 +121,7 @@ impl Driver {
         let proxy_port =
             findings.warnings.message(Reason::ProxyPortUnavailable).filter(|_| self.reporter.is_ready());
         let routes = self.routes.failure().filter(|_| self.reporter.is_ready());
-        let shadow = shadow::report::describe(context, view, decision, now);
+        let shadow = delayed::report::describe(context, view, decision, now);
         if let Some(shadow) = &shadow {
             self.reporter.status.metrics().observe_shadow(
                 &shadow.pool,
@@ -158,7 +158,7 @@ impl Driver {
         notes.architecture = Some(std::env::consts::ARCH.to_owned());
         notes.fills_spool = shadow.as_ref().is_some_and(|shadow| shadow.is_streaming);
         notes.replay = shadow.map(|shadow| shadow.replay);
-        notes.site_hurries = site::is_partner_switching(context);
+        notes.site_hurries = sites::is_partner_switching(context);
         if wanted.upgrade.is_some() && known_record(view).is_some() {
             notes.problem =
                 notes.problem.map(|problem| image_change::remedy(view, wanted).unwrap_or(problem));

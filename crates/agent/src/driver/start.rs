@@ -23,25 +23,24 @@ use super::record_upkeep::RecordUpkeep;
 use super::switchover_checkpoints::SwitchoverCheckpoints;
 use super::wakeups::Wakeups;
 use crate::acts::act_progress::ActProgress;
-use crate::acts::bootstrap::import;
 use crate::acts::collations::ImageCheck;
 use crate::acts::collations::monitor::monitor_collations;
 use crate::acts::context::{ActMemory, Context};
-use crate::acts::major_upgrade::jobs::UpgradeJobs;
-use crate::acts::major_upgrade::{self, SharedUpgrade};
 use crate::acts::repair::harmless_wal::monitor_diverged_wal;
 use crate::acts::replication::logical_slots;
-use crate::acts::shadow;
-use crate::acts::site;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::acts::upkeep::access::KnownAccess;
 use crate::backups::archive_state::Archiving;
 use crate::backups::wal::wal_switch;
 use crate::backups::{self, BackupContext};
+use crate::bootstrap::import;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::cluster_config::ClusterConfigWatch;
 use crate::configuration::parameters::Parameters;
 use crate::databases::ManagedDatabases;
+use crate::delayed;
+use crate::major_upgrade::jobs::UpgradeJobs;
+use crate::major_upgrade::{self, SharedUpgrade};
 use crate::member::findings::SharedFindings;
 use crate::peers::Channel;
 use crate::protocol_state::promise::PromiseStore;
@@ -61,6 +60,7 @@ use crate::server::local_server::LocalServer;
 use crate::server::postgres_probe::PostgresProbe;
 use crate::server::postmaster::Postmaster;
 use crate::server::{faults, postmaster_watchdog, receiver_watchdog};
+use crate::sites;
 
 /// The timeout of an API call adapts between these limits, depending on how fast the API server answers.
 const MIN_CALL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -101,7 +101,7 @@ impl Driver {
             findings: context.findings.clone(),
         };
         // A shadow gets the role and its grants only after its delay.
-        if !shadow::is_shadow(&context) {
+        if !delayed::is_shadow(&context) {
             tokio::spawn(user_queries.run());
         }
         context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
@@ -109,8 +109,8 @@ impl Driver {
         tokio::spawn(monitor_diverged_wal(Arc::clone(server), context.findings.clone()));
         backups::start(&context.backups);
         major_upgrade::start(&context).await?;
-        shadow::start(&context).await?;
-        site::start(&context).await;
+        delayed::start(&context).await?;
+        sites::start(&context).await;
         logical_slots::monitor::start(&context).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         receiver_watchdog::start(Arc::clone(server), event_sender.clone());
@@ -187,6 +187,6 @@ async fn open_context(
         act_progress: ActProgress::default(),
         memory: ActMemory::default(),
         shadow: Arc::default(),
-        site: site::SharedSite::default(),
+        site: sites::SharedSite::default(),
     })
 }

@@ -11,7 +11,7 @@ use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View, VolumeV
 use crate::acts::context::Context;
 use crate::acts::repair::catch_up;
 use crate::acts::replication::logical_slots;
-use crate::acts::shadow;
+use crate::delayed;
 
 /// In asynchronous mode, how long the leader may keep serving after a renewal of the Lease (§1).
 const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -31,7 +31,7 @@ pub(super) struct LoopState {
 }
 
 pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: LoopState) -> View {
-    let (held, spool) = shadow::observe(context);
+    let (held, spool) = delayed::observe(context);
     View {
         member: context.member(),
         pod_uid: context.config.pod_uid.clone(),

@@ -12,8 +12,8 @@ use kubernetes::watch::WatchState;
 use tokio::sync::watch;
 
 use crate::acts::context::Context;
-use crate::acts::major_upgrade::UpgradeState;
 use crate::configuration::cluster_config;
+use crate::major_upgrade::UpgradeState;
 use crate::peers::Channel;
 use crate::protocol_state::record::{self, RecordClient};
 use crate::routes::member_pods::MemberPods;
@@ -29,7 +29,7 @@ pub(super) struct Wakeups {
     processes: watch::Receiver<PostmasterState>,
     terminating: watch::Receiver<bool>,
     upgrade: watch::Receiver<UpgradeState>,
-    site: watch::Receiver<crate::acts::site::SiteFacts>,
+    site: watch::Receiver<crate::sites::SiteFacts>,
     lease: watch::Receiver<WatchState<Lease>>,
     record_client: RecordClient,
 }

@@ -1,4 +1,4 @@
-//! Models the agent's tasks that use the stores (`crates/agent/src/acts/site`). Each runs late by chance.
+//! Models the agent's tasks that use the stores (`crates/agent/src/sites`). Each runs late by chance.
 
 mod archiver;
 mod feed;

@@ -16,7 +16,7 @@ const AFFECTED: [(&str, &str); 22] = [
     ("upgrade", "upgrade"),
     ("import migrat dumps", "import migration dump"),
     ("logical slot subscription debezium", "logical subscription"),
-    ("pools shadow spool", "pool- pools:: shadow"),
+    ("pools shadow delayed spool", "pool- pools:: shadow"),
     ("crates/pki/ certificate", "certificate authority"),
     ("crates/plugin/ docs/plugin.md", "plugin"),
     ("elector", "elector"),

@@ -19,7 +19,7 @@ const LIBRARIES: [&str; 4] = ["libc.so.", "libc-2.", "ld-musl-", "libicui18n.so.
 
 /// Names this image's libraries by their total size. Users accept a change by this name, because the name of an
 /// image stays the same when its tag moves.
-pub(in crate::acts) fn name() -> String {
+pub(crate) fn name() -> String {
     let of_debian = format!("/usr/lib/{ARCH}-linux-gnu");
     let before_debian_12 = format!("/lib/{ARCH}-linux-gnu");
     let directories = [of_debian.as_str(), before_debian_12.as_str(), "/usr/lib64", "/usr/lib", "/lib"];

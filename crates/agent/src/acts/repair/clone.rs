@@ -20,10 +20,10 @@ use postgres::wal::archiver;
 use super::clone_from_backup::{CloneSource, find_source, is_in_electorate, leader_position};
 use super::futile_clones::{Circumstances, Futile};
 use crate::acts::context::Context;
-use crate::acts::major_upgrade::continuity;
 use crate::acts::record_checks::{ensure_may_be_copied, ensure_still_leads};
-use crate::acts::shadow;
 use crate::backups::reading::backup_files::measure;
+use crate::delayed;
+use crate::major_upgrade::continuity;
 
 /// A clone fails after this long without progress. There is no total limit, because a clone may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -44,7 +44,7 @@ pub(crate) async fn clone_to_empty_volume(context: &Context, from: &Upstream) ->
     // Remove any leftover data directory. Nothing is lost: if this volume held a complete copy of the
     // database, `bootstrap` would say so, and the check above would have failed.
     remove_replaced(&context.server.layout).await?;
-    shadow::discard_spool(context).await?;
+    delayed::discard_spool(context).await?;
     let source = Box::pin(find_source(context, &record, from, 0)).await;
     fetch_copy(context, &record, from, source.as_ref()).await?;
     let identifier = check_system_identifier(context, &record).await?;
@@ -172,14 +172,14 @@ async fn may_fit_second_copy(layout: &postgres::Layout) -> anyhow::Result<bool> 
 
 /// After a crash, the member then clones again instead of starting a half-removed directory.
 async fn mark_unusable(context: &Context) -> anyhow::Result<()> {
-    shadow::ensure_not_held(context)?;
+    delayed::ensure_not_held(context)?;
     context.promise.update(|promise| promise.rewinding = true).await.map(drop)
 }
 
 /// Removes the data directory, or sets it aside if `diverged`.
 async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
     mark_unusable(context).await?;
-    shadow::discard_spool(context).await?;
+    delayed::discard_spool(context).await?;
     if diverged {
         set_data_aside(&context.server.layout).await?;
         remove_replaced_tables(&context.server.layout).await?;

@@ -47,7 +47,7 @@ pub(crate) async fn open_to_clients(context: &Context) -> anyhow::Result<()> {
         context.promise.update(move |promise| promise.led = Some(led)).await?;
     }
     Box::pin(super::copied_volumes::prepare_opening(context)).await?;
-    Box::pin(crate::acts::site::prepare_opening(context, record)).await?;
+    Box::pin(crate::sites::prepare_opening(context, record)).await?;
     Box::pin(super::logical_slots::prepare_opening(context, record)).await?;
     postgres::files::tablespaces::refuse(&context.server.layout).await?;
     set_outgoing_gate(context, GateState::Open).await?;

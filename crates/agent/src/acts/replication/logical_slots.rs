@@ -77,7 +77,7 @@ pub(crate) fn adopt_wanted_mode(context: &Context) -> LogicalMode {
 /// Call this before the configuration for a start is written.
 pub(crate) async fn prepare_start(context: &Context) -> anyhow::Result<()> {
     check_whether_rules_apply(context).await?;
-    if (context.config.is_passive() || crate::acts::site::is_standby_site(context)) && rules_apply(context) {
+    if (context.config.is_passive() || crate::sites::is_standby_site(context)) && rules_apply(context) {
         // The volume may have slots from an earlier role.
         remove_logical_slots(&context.server.layout).await?;
         check_whether_rules_apply(context).await?;

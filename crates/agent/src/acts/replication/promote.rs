@@ -92,7 +92,7 @@ pub(crate) async fn promote(
                 timeline,
                 context.sample_server_work("promoting", STALL_TIMEOUT)
             ),
-            crate::acts::bootstrap::provision::is_provisioned(context, &session),
+            crate::bootstrap::provision::is_provisioned(context, &session),
             find_prepared_members(&session, &settings.hba.members),
         );
         Ok((promoted?, provisioned.unwrap_or_default(), prepared_members.unwrap_or_default()))

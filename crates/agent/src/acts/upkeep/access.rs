@@ -13,9 +13,9 @@ use postgres::settings::reload::reload;
 
 use super::passwords::accounts;
 use crate::acts::context::Context;
-use crate::acts::shadow::is_shadow;
 use crate::databases::apply::read_wanted;
 use crate::databases::logins::{listed_roles, wanted_roles};
+use crate::delayed::is_shadow;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -28,8 +28,8 @@ use postgres::settings::render_names;
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::acts::context::Context;
-use crate::acts::shadow::is_shadow;
 use crate::clock;
+use crate::delayed::is_shadow;
 use crate::reporting::member_problem::rejected_connections::rejects_connections;
 use crate::server::faults::pages::look_for_damage;
 

@@ -32,7 +32,7 @@ const HEARD_WITHIN: Duration = Duration::from_secs(10);
 /// for each peer and advances the slot towards the position that the peer has flushed.
 pub(super) async fn maintain(context: &Context) -> anyhow::Result<()> {
     let session = context.server.session().await?;
-    if context.config.is_passive() || crate::acts::site::is_standby_site(context) {
+    if context.config.is_passive() || crate::sites::is_standby_site(context) {
         // Nobody will stream from this member, but its volume may have slots from an earlier role.
         drop_slots_except(&session, &BTreeSet::new()).await?;
         return Ok(());
