@@ -7,9 +7,7 @@
 //!   knows about that thing as unknown (in [`crate::server::server_facts`]).
 //! - It is idempotent: repeating a successful act changes nothing.
 
-pub(crate) mod act_progress;
 pub(crate) mod collations;
-pub(crate) mod context;
 pub(crate) mod promises;
 mod record_checks;
 pub(crate) mod repair;

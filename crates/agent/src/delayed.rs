@@ -23,8 +23,8 @@ use postgres::replication::spool::search::Search;
 use postgres::replication::spool::{self, Spool};
 use tokio::sync::Notify;
 
-use crate::acts::context::Context;
 use crate::acts::promises::promise_to_receive;
+use crate::member::context::Context;
 use receiver::RunningReceiver;
 use schedule::Schedule;
 

@@ -34,11 +34,11 @@ use kubernetes::client::Origin;
 use kubernetes::watch::Watch;
 use tokio::task::JoinHandle;
 
-use crate::acts::context::Context;
 use crate::acts::upkeep::UpkeepTimes;
 use crate::clock;
 use crate::configuration::agent_config::AgentConfig;
 use crate::major_upgrade::jobs::UpgradeJobs;
+use crate::member::context::Context;
 use crate::peers::Channel;
 use crate::protocol_state::record::SwapOutcome;
 use crate::reporting::http::StatusHandle;

@@ -26,9 +26,9 @@ use postgres::files::off_thread;
 use postgres::upgrade::{self, PreparedDirectory, Proof, VolumeFitness};
 use tokio::sync::watch;
 
-use crate::acts::context::Context;
 use crate::backups::major_upgrade::LastWal;
 use crate::configuration::agent_config::AgentConfig;
+use crate::member::context::Context;
 use crate::supervisor::next_container::NextContainer;
 pub(crate) use state::UpgradeState;
 

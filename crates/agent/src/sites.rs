@@ -28,7 +28,7 @@ mod view;
 
 use ha::site::SiteStep;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 pub(crate) use duties::{assign_duties, is_partner_switching};
 pub(crate) use feed::without_feed;
 pub(crate) use shared::{SharedSite, SiteFacts};

@@ -21,10 +21,10 @@ use postgres::files::durable_file::DurableFile;
 use postgres::settings::session_libraries::find_login_failure;
 use serde::{Deserialize, Serialize};
 
-use super::context::Context;
 use super::stop;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::parameters::parse_user_parameters;
+use crate::member::context::Context;
 
 /// What the volume remembers of the last image that served on it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]

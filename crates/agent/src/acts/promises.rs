@@ -4,7 +4,7 @@ use anyhow::ensure;
 use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
 
 use super::record_checks::ensure_recorded_leader;
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// Stores the record of a won election in the promise, and marks this life as leader (§4 step 5, §2).
 pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyhow::Result<()> {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use ha::{Epoch, FenceToken, MemberId, Record, Upstream};
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 const READ_ATTEMPTS: usize = 10;
 const READ_RETRY_INTERVAL: Duration = Duration::from_millis(200);

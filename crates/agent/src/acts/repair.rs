@@ -5,7 +5,6 @@ pub(crate) mod catch_up;
 pub(crate) mod clone;
 mod clone_from_backup;
 mod fork_point;
-pub(crate) mod futile_clones;
 pub(crate) mod harmless_wal;
 pub(crate) mod rewind;
 pub(crate) mod upstream_after_rewind;

@@ -1,7 +1,6 @@
 //! The acts that change a running server's part in replication, and whom it admits.
 
 mod copied_volumes;
-pub(crate) mod first_checkpoint;
 pub(crate) mod follow;
 pub(crate) mod gate;
 pub(crate) mod logical_slots;

@@ -25,11 +25,11 @@ use super::promises::{keep_won_record, note_recorded_data, promise_to_follow};
 use super::record_checks::{ensure_recorded_leader, ensure_still_won};
 use super::repair::upstream_after_rewind::{self, ensure_same_timeline};
 use super::replication::gate::set_outgoing_gate;
-use crate::acts::context::Context;
 use crate::bootstrap::import;
 use crate::clock;
 use crate::configuration::launched;
 use crate::configuration::parameters::ValidationExtent;
+use crate::member::context::Context;
 use crate::server::planted_history::remove_planted_history;
 use crate::server::postmaster::{PostmasterCommand, PostmasterState};
 

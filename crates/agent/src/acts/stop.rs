@@ -34,10 +34,10 @@ use postgres::replication::standbys::{WalsenderRow, is_commit_waiting, walsender
 use postgres::server::checkpointer_pid;
 use postgres::{Session, wal::archiver};
 
-use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
 use crate::backups::FinalPush;
 use crate::clock;
+use crate::member::context::Context;
 use crate::server::postmaster::StopOutcome;
 use crate::server::process_handle::ProcessHandle;
 use crate::server::stopped_server;

@@ -16,11 +16,11 @@ mod tasks;
 
 use ha::{Condition, Gate, Instant, MemberName, Names, Postgres, Role, StopMode, View};
 
-use super::context::Context;
 use crate::acts::replication::{gate, seal};
 use crate::acts::stop;
 use crate::configuration::server_settings::ConfigInputs;
 use crate::databases::apply::{DatabasesContext, apply_databases};
+use crate::member::context::Context;
 use crate::server::server_facts::ReplayState;
 use inspect::inspect_server;
 pub(crate) use tasks::{Upkeep, UpkeepTimes};

@@ -11,8 +11,8 @@ use postgres::verification::checks::CheckSession;
 
 use super::init_sql::wait_until_unwanted;
 use super::restore::is_same_restore;
-use crate::acts::context::Context;
 use crate::bootstrap::init_attempt::InitAttempt;
+use crate::member::context::Context;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_mins(15);

@@ -14,10 +14,10 @@ use serde_json::{Value, json};
 
 use super::init_attempt::InitAttempt;
 use super::init_sql::wait_until_unwanted;
-use crate::acts::context::Context;
 use crate::backups::reading::chain;
 use crate::backups::reading::directories::{Directory, Owner};
 use crate::backups::reading::survey::{self, Contents, Found, Survey};
+use crate::member::context::Context;
 
 /// After this time without an answer, the status names the repository. pgBackRest retries for minutes.
 const SILENCE_NOTICED_AFTER: Duration = Duration::from_secs(10);

@@ -12,10 +12,10 @@ use postgres::settings::GateState;
 use postgres::settings::reload::{FileErrors, find_errors};
 
 use super::{checks, init_sql, provision, restore};
-use crate::acts::context::Context;
 use crate::acts::{start, stop};
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::configuration::parameters::ValidationExtent;
+use crate::member::context::Context;
 
 /// What the new data directory holds.
 #[derive(Clone, Copy)]

@@ -23,8 +23,8 @@ use tokio::time::Instant;
 
 use super::init_sql::wait_until_unwanted;
 use super::{initialise, restore};
-use crate::acts::context::Context;
 use crate::acts::stop;
+use crate::member::context::Context;
 use attempt::NamedObjects;
 use retries::Retries;
 

@@ -17,9 +17,9 @@ use postgres::command::process_work::ProcessWork;
 use postgres::files::tablespaces;
 use tokio::sync::watch;
 
-use crate::acts::context::Context;
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::configuration::cluster_config::ClusterConfig;
+use crate::member::context::Context;
 use crate::protocol_state::record::KnownRecord;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);

@@ -17,9 +17,9 @@ use postgres::files::off_thread;
 
 use super::first_start::{self, NewData};
 use super::{earlier_backups, import, init_sql, restore};
-use crate::acts::context::Context;
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::clock;
+use crate::member::context::Context;
 
 /// initdb usually takes seconds, but may need minutes on a slow disk.
 const INITDB_TIMEOUT: Duration = Duration::from_secs(600);

@@ -5,8 +5,8 @@ use std::time::Duration;
 use anyhow::bail;
 use ha::{Condition, MemberName};
 
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use crate::peers::Channel;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

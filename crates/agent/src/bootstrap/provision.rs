@@ -16,9 +16,9 @@ use postgres::catalog::passwords::{Account, StoredPassword, apply};
 use postgres::catalog::roles::{Application, ensure_application, ensure_member_group};
 use postgres::failover::promote::flush_position;
 
-use crate::acts::context::Context;
 use crate::acts::upkeep::passwords::apply_secrets;
 use crate::configuration::cluster_config::PasswordSecrets;
+use crate::member::context::Context;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);

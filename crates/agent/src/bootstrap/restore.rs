@@ -34,12 +34,12 @@ use postgres::verification::dropped_database::list_invalid;
 
 use super::init_sql::wait_until_unwanted;
 use super::other_members::wait_for_lower_ordinals;
-use crate::acts::context::Context;
 use crate::acts::stop;
 use crate::backups::directory_name;
 use crate::backups::reading::backup_files::BackupCopy;
 use crate::backups::reading::lineage::end_of;
 use crate::backups::reading::source::{self, Retries, Source};
+use crate::member::context::Context;
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
 use kept_work::Replayed;

@@ -13,8 +13,8 @@ use postgres::replication::spool::{Spool, SpoolError};
 use super::receiver::STREAMS_AFTER;
 use super::schedule::Schedule;
 use super::{OpenSpool, has_usable_copy};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);

@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::Shadow;
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 
 const VOLUME_INTERVAL: Duration = Duration::from_millis(500);
 /// `pg_receivewal` ends if it cannot connect within 5 s. So one that has run for this long streams.

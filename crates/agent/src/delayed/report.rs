@@ -10,7 +10,7 @@ use super::feed::STUCK_AFTER;
 use super::receiver::STREAMS_AFTER;
 use super::schedule::Schedule;
 use super::{ShadowState, is_shadow};
-use crate::acts::context::Context;
+use crate::member::context::Context;
 use crate::reporting::member_problem::Problem;
 
 #[derive(Debug)]

@@ -4,7 +4,7 @@ use api::MemberSettings;
 use api::settings::Replay;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Schedule {

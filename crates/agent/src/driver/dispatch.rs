@@ -2,12 +2,12 @@
 
 use ha::ServerAction;
 
-use crate::acts::context::Context;
 use crate::acts::repair::{catch_up, clone, rewind};
 use crate::acts::replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
 use crate::acts::{start, stop};
 use crate::bootstrap::{initialise, provision};
 use crate::major_upgrade::{attempt, outcome, pause_clock};
+use crate::member::context::Context;
 use crate::{delayed, sites};
 
 pub(super) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {

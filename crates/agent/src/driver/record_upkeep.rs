@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha::{Decision, Instant, MemberId, Postgres, Record, RecordView, View};
 use tokio::task::JoinHandle;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
 /// alive. The leader's authority does not depend on it. It comes just before [`SLOW_READ_INTERVAL`] ends, so the read

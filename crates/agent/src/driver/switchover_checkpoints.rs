@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
-use crate::acts::context::Context;
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
+use crate::member::context::Context;
 use crate::peers::peer_presence::may_succeed;
 
 /// This part of a pod's grace period is kept for the stop. A quarter of the rest may be spent on pacing.

@@ -8,10 +8,10 @@ use std::time::Duration;
 use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
 use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View, VolumeView};
 
-use crate::acts::context::Context;
 use crate::acts::repair::catch_up;
 use crate::acts::replication::logical_slots;
 use crate::delayed;
+use crate::member::context::Context;
 
 /// In asynchronous mode, how long the leader may keep serving after a renewal of the Lease (§1).
 const LEASE_DURATION: Duration = Duration::from_secs(15);

@@ -11,9 +11,9 @@ use kubernetes::pods::PodFacts;
 use kubernetes::watch::WatchState;
 use tokio::sync::watch;
 
-use crate::acts::context::Context;
 use crate::configuration::cluster_config;
 use crate::major_upgrade::UpgradeState;
+use crate::member::context::Context;
 use crate::peers::Channel;
 use crate::protocol_state::record::{self, RecordClient};
 use crate::routes::member_pods::MemberPods;

@@ -9,9 +9,9 @@ use postgres::command::controldata::ClusterState;
 use postgres::upgrade::{self, Converter};
 
 use super::{check, continuity, pause_clock, timed};
-use crate::acts::context::Context;
 use crate::acts::stop;
 use crate::backups::major_upgrade::LastWal;
+use crate::member::context::Context;
 use crate::peers::ArchiveOffer;
 
 pub(crate) async fn stop_leader(context: &Context, system: u64) -> anyhow::Result<()> {

@@ -14,10 +14,10 @@ use postgres::upgrade::{CodeTrust, Converter, PoolParameters, Trial};
 use tokio::time::{Instant, timeout};
 
 use super::{UpgradeState, millis, obstacles, timed};
-use crate::acts::context::Context;
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::backups;
 use crate::configuration::server_settings::ConfigInputs;
+use crate::member::context::Context;
 
 /// How often the obstacles that need no trial are looked for. The operator's consent lasts as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);

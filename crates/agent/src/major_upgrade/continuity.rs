@@ -6,8 +6,8 @@ use postgres::catalog::first_system;
 use postgres::files::durable::run_in_order;
 
 use crate::acts::collations;
-use crate::acts::context::Context;
 use crate::backups::major_upgrade::{forget_old_archive, link_directories};
+use crate::member::context::Context;
 
 /// Writes the notes into the converted directory. Call this before it is packed, so that standbys get them too.
 pub(crate) async fn write_notes(context: &Context, major: u16, stop: Position) -> anyhow::Result<()> {

@@ -12,8 +12,8 @@ use tokio::task::JoinHandle;
 
 use super::state::is_committed;
 use super::{UpgradeState, check, obstacles, outcome, timed};
-use crate::acts::context::Context;
 use crate::backups::major_upgrade::is_backing_up;
+use crate::member::context::Context;
 use crate::protocol_state::reader::known_record;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use api::major_upgrade::{ObstacleCode, UpgradeObstacle, UpgradeSettings};
 use ha::{Instant, MemberName, Record, View};
 use postgres::upgrade::{self, DataObstacle, Trial, VolumeFitness};
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 use crate::peers::peer_presence::is_present;
 
 /// What the stop, the standbys' linking, the commit and the start add to `pg_upgrade` on an idle machine.

@@ -10,8 +10,8 @@ use anyhow::{Context as _, ensure};
 use postgres::{Layout, upgrade};
 
 use super::{continuity, pause_clock};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use crate::supervisor::next_container::ProgramsEnded;
 
 /// The removal of the old directory would compete with the start of PostgreSQL, for which clients wait.

@@ -8,9 +8,9 @@ use std::path::PathBuf;
 use ha::Instant;
 
 use super::millis;
-use crate::acts::context::Context;
 use crate::clock;
 use crate::configuration::agent_config::Directories;
+use crate::member::context::Context;
 
 fn path(places: &Directories, system_identifier: u64) -> PathBuf {
     places.tls.join(format!("paused-for-{system_identifier}"))

@@ -4,7 +4,7 @@ use ha::site::{CopyState, SiteOrders};
 use ha::{Announcement, Condition, Instant, Postgres, View};
 
 use super::promotion;
-use crate::acts::context::Context;
+use crate::member::context::Context;
 use crate::peers::peer_presence::is_present;
 use crate::peers::site_reporter::is_reporter;
 

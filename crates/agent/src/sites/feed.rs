@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::{SiteConfig, promotion};
-use crate::acts::context::Context;
 use crate::delayed::is_shadow;
+use crate::member::context::Context;
 use feeder::{Cursor, Feeder};
 pub(super) use progress::FeedProgress;
 use store_feed::StoreFeed;

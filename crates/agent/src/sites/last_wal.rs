@@ -17,9 +17,9 @@ use postgres::wal::archiver::is_marked_archived;
 use postgres::wal::{PAGE, zero_padding};
 
 use super::archive::{Store, last_backup_in};
-use crate::acts::context::Context;
 use crate::backups::BackupContext;
 use crate::backups::wal::{history_files, own_wal::OwnWal};
+use crate::member::context::Context;
 
 const PUSHES_AT_ONCE: usize = 4;
 

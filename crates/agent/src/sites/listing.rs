@@ -18,8 +18,8 @@ use super::archive::Store;
 use super::duties::Duties;
 use super::group::folder::Folder;
 use super::group::{Listing, StoreFacts};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use look::{Look, LookDepth};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);

@@ -12,8 +12,8 @@ use tokio::time::{sleep, timeout};
 
 use super::archive::surveys::{Extent, Surveys};
 use super::{SiteFacts, feed, restore};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use offers::{Comparison, OwnCopy};
 
 const TICK: Duration = Duration::from_secs(1);

@@ -24,8 +24,8 @@ use postgres::replication::spool::replay;
 use serde::{Deserialize, Serialize};
 
 use super::{SiteConfig, status};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use crate::routes::apply_status;
 pub(super) use directories::DirectoryListings;
 use warnings::Outlook;

@@ -14,11 +14,11 @@ use postgres::command::{basebackup::install_clone, rewind};
 use postgres::files::off_thread;
 
 use super::{SiteConfig, SiteFacts};
-use crate::acts::context::Context;
 use crate::acts::repair::clone::remove_unfinished;
 use crate::acts::stop::stop_postgres;
 use crate::backups::major_upgrade::forget_old_archive;
 use crate::clock;
+use crate::member::context::Context;
 use choice::{BackupChoice, ChosenBackup, CopyEnd};
 use download::Download;
 

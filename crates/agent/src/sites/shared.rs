@@ -10,7 +10,7 @@ use super::duties::Duties;
 use super::group::Group;
 use super::report::Measurements;
 use super::{archive, feed, promotion, report, restore};
-use crate::acts::act_progress::ActProgress;
+use crate::member::act_progress::ActProgress;
 
 #[derive(Default)]
 pub(crate) struct SharedSite {

@@ -17,9 +17,9 @@ use tokio::time::{sleep, timeout};
 use super::last_wal::written_repositories;
 use super::status::{WAY_OUT, find_shared_name};
 use super::{SiteConfig, report};
-use crate::acts::context::Context;
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::clock;
+use crate::member::context::Context;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The reports that follow an earlier switchover or failover need this long.

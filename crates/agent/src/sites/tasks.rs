@@ -9,8 +9,8 @@ use tokio::task::JoinSet;
 
 use super::group::Group;
 use super::{archive, feed, listing, promotion, report, restore, switchover};
-use crate::acts::context::Context;
 use crate::configuration::cluster_config::ClusterConfig;
+use crate::member::context::Context;
 
 /// The part of the settings that the tasks rely on. They restart when it changes.
 #[derive(PartialEq)]

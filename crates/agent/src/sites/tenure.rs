@@ -7,10 +7,10 @@ use postgres::files::durable::run_in_order;
 use postgres::replication::subscriptions;
 use postgres::wal::fed_files;
 
-use crate::acts::context::Context;
 use crate::acts::stop::stop_postgres;
 use crate::acts::upkeep::passwords::apply_secrets;
 use crate::backups::major_upgrade::forget_old_archive;
+use crate::member::context::Context;
 
 /// Stores that this site was replaced, so that this member does not lead again even without the API server.
 pub(super) async fn resign(context: &Context, notices: Box<Notices>) -> anyhow::Result<()> {

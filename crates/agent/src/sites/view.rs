@@ -8,7 +8,7 @@ use ha::{Epoch, Instant, Postgres, Record, View};
 use super::group::{Group, StoreFacts};
 use super::report::TOLERATED_LAG;
 use super::{promotion, restore};
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut View) {
     let Some(spec) = &wanted.site else { return };

@@ -15,7 +15,7 @@ use postgres::catalog::collations::CollationSurvey;
 use postgres::command::stall::pause_after;
 
 use super::{CollationNote, extensions, refusal};
-use crate::acts::context::Context;
+use crate::member::context::Context;
 use crate::peers::MemberNotes;
 use crate::routes::apply_status;
 

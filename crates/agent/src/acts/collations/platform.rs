@@ -11,8 +11,8 @@ use ha::StopMode;
 use postgres::catalog::collations::CollationSurvey;
 
 use super::{CollationNote, is_accepted};
-use crate::acts::context::Context;
 use crate::acts::stop;
+use crate::member::context::Context;
 
 /// How the file names of the C library and of ICU begin.
 const LIBRARIES: [&str; 4] = ["libc.so.", "libc-2.", "ld-musl-", "libicui18n.so."];

@@ -21,13 +21,13 @@ use postgres::wal::{SegmentSize, fed_files};
 use tokio::time::sleep;
 
 use super::archived_history;
-use crate::acts::context::Context;
 use crate::acts::promises::promise_to_receive;
 use crate::acts::record_checks::ensure_recorded_leader;
 use crate::backups::directory_name::directory_of;
 use crate::backups::open;
 use crate::backups::reading::read_ahead::ReadAhead;
 use crate::clock;
+use crate::member::context::Context;
 use crate::server::planted_history::remove_planted_history;
 
 /// A store that fails for this long counts as one that lacks the WAL.

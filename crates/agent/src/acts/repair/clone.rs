@@ -18,12 +18,12 @@ use postgres::files::volume::{VolumeSpace, VolumeUsage};
 use postgres::wal::archiver;
 
 use super::clone_from_backup::{CloneSource, find_source, is_in_electorate, leader_position};
-use super::futile_clones::{Circumstances, Futile};
-use crate::acts::context::Context;
 use crate::acts::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::backups::reading::backup_files::measure;
 use crate::delayed;
 use crate::major_upgrade::continuity;
+use crate::member::context::Context;
+use crate::member::futile_clones::{Circumstances, Futile};
 
 /// A clone fails after this long without progress. There is no total limit, because a clone may take a day.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);

@@ -20,11 +20,11 @@ use postgres::wal::{SegmentSize, fed_files};
 
 use super::archived_history;
 use super::clone::COPY_CONTROL_FILE_TIMEOUT;
-use crate::acts::context::Context;
 use crate::backups::directory_name::directory_of;
 use crate::backups::reading::backup_files::{BackupCopy, measure};
 use crate::backups::reading::read_ahead::ReadAhead;
 use crate::backups::{is_abandoned, open};
+use crate::member::context::Context;
 
 /// This timeout is short, so that an unresponsive repository does not delay cloning from the leader.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);

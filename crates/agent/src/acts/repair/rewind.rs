@@ -23,8 +23,8 @@ use postgres::{Binaries, wal::diverged_wal};
 
 use super::fork_point::fork_point;
 use super::harmless_wal::remove_if_harmless;
-use crate::acts::context::Context;
 use crate::acts::record_checks::ensure_may_be_copied;
+use crate::member::context::Context;
 use crate::server::planted_history::remove_planted_history;
 
 /// How long `pg_rewind` may go without progress, for example while the source server lists its files. The

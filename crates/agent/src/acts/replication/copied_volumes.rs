@@ -7,7 +7,7 @@ use postgres::catalog::cron_jobs;
 use postgres::catalog::home::Home;
 use postgres::replication::subscriptions;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// Call this on a primary before its outgoing gate opens. The note is written last, so the next primary repeats
 /// whatever a crash or a failover has left undone.

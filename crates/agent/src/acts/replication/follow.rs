@@ -11,8 +11,8 @@ use ha::Upstream;
 use postgres::server::{Observation, Prober};
 use postgres::settings::GateState;
 
-use crate::acts::context::Context;
 use crate::acts::promises::promise_to_follow;
+use crate::member::context::Context;
 use crate::server::planted_history::remove_planted_history;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);

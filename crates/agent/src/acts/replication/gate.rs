@@ -10,10 +10,10 @@ use postgres::settings::reload::{FileErrors, ReloadError};
 use postgres::settings::{GateState, ServerSettings};
 
 use crate::acts::collations::check_new_image;
-use crate::acts::context::Context;
 use crate::acts::stop::stop_postgres;
 use crate::acts::upkeep::access::survey_once_per_run;
 use crate::configuration::parameters::with_lines_of;
+use crate::member::context::Context;
 use crate::proxies::Transition;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);

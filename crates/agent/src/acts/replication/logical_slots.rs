@@ -17,8 +17,8 @@ use postgres::replication::logical_slots::lost::{block_lost_slots, store_names};
 use postgres::replication::logical_slots::{SlotSurvey, consumers, survey};
 use postgres::settings::reload::reload;
 
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use crate::server::server_facts::LogicalMode;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);

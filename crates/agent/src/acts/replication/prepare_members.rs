@@ -9,7 +9,7 @@ use postgres::catalog::roles::{ensure_member_group, ensure_member_roles};
 use postgres::failover::gate::admit_members;
 use postgres::replication::slots::{ensure_slots, slots};
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 

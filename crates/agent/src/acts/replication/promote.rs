@@ -28,10 +28,10 @@ use session::verdict::Restart;
 use super::gate::set_outgoing_gate;
 use super::rejecting_standby;
 use crate::acts::collations::check_new_image;
-use crate::acts::context::Context;
 use crate::acts::promises::{give_up_damaged_wal, keep_won_record};
 use crate::acts::record_checks::{ensure_still_won, known_won_record};
 use crate::clock;
+use crate::member::context::Context;
 use crate::server::planted_history::{forget_planted_history, plant_history};
 
 /// Timeout for closing the gate, including its statements and the reload.

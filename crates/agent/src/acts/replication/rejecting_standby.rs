@@ -20,10 +20,10 @@ use postgres::settings::GateState;
 
 use super::gate::set_outgoing_gate;
 use super::standby_names;
-use crate::acts::context::Context;
 use crate::acts::promises::{give_up_damaged_wal, keep_won_record, promise_seal};
 use crate::acts::record_checks::{ensure_still_won, known_won_record};
 use crate::acts::start::launch_standby;
+use crate::member::context::Context;
 use crate::server::faults::wal::verify_end;
 use crate::server::planted_history::{forget_planted_history, plant_history};
 

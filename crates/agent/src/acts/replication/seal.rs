@@ -15,8 +15,8 @@ use postgres::server::replication_connection::ReplicationConnection;
 use postgres::settings::GateState;
 
 use super::rejecting_standby;
-use crate::acts::context::Context;
 use crate::acts::promises::promise_seal;
+use crate::member::context::Context;
 use crate::server::faults::wal::verify_end;
 use crate::server::stopped_server;
 

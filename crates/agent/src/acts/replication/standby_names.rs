@@ -8,7 +8,7 @@ use postgres::replication::logical_slots::consumers::end_slot_holders;
 use postgres::replication::standby_names::{NamesError, apply_standby_names};
 use postgres::replication::standbys::end_walsenders;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// Covers all steps of [`apply_standby_names`] together. After a timeout, the act is repeated.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,7 @@ use ha::ServerAction;
 use postgres::files::{disposable, durable, off_thread, reserve};
 use postgres::server::checkpoint::checkpoint;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// How long the checkpoint may make no progress.
 const CHECKPOINT_PATIENCE: Duration = Duration::from_secs(60);

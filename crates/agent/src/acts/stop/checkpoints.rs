@@ -7,7 +7,7 @@ use std::time::Duration;
 use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
 use tokio::time::Instant;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// If a checkpoint takes at most this long, the next one will be short, too.
 const SHORT_CHECKPOINT: Duration = Duration::from_secs(1);

@@ -8,8 +8,8 @@ use postgres::settings::GateState;
 use postgres::settings::reload::reload;
 
 use super::SQL_TIMEOUT;
-use crate::acts::context::Context;
 use crate::acts::replication::gate::set_outgoing_gate;
+use crate::member::context::Context;
 
 /// Twice what the upgrade's check allows a consumer, because a late commit needs another confirmation.
 const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(10);

@@ -12,10 +12,10 @@ use postgres::settings::TeamAccess;
 use postgres::settings::reload::reload;
 
 use super::passwords::accounts;
-use crate::acts::context::Context;
 use crate::databases::apply::read_wanted;
 use crate::databases::logins::{listed_roles, wanted_roles};
 use crate::delayed::is_shadow;
+use crate::member::context::Context;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -13,11 +13,11 @@ use postgres::settings::session_libraries::find_login_failure;
 use postgres::settings::{GateState, floors};
 
 use super::access::survey_once_per_run;
-use crate::acts::context::Context;
 use crate::acts::replication::logical_slots;
 use crate::configuration::parameters::{ValidationExtent, parse_user_parameters, with_lines_of};
 use crate::configuration::server_settings::ConfigInputs;
 use crate::configuration::{hba_secret, launched};
+use crate::member::context::Context;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 

@@ -27,9 +27,9 @@ use postgres::settings::render_names;
 
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
-use crate::acts::context::Context;
 use crate::clock;
 use crate::delayed::is_shadow;
+use crate::member::context::Context;
 use crate::reporting::member_problem::rejected_connections::rejects_connections;
 use crate::server::faults::pages::look_for_damage;
 

@@ -9,7 +9,7 @@ use postgres::failover::seal::resume_replay;
 use postgres::replication::conflicts::{Suspects, end_blocking_sessions};
 
 use super::paused_replay::check_pause;
-use crate::acts::context::Context;
+use crate::member::context::Context;
 use crate::server::server_facts::ReplayState;
 
 /// Whether queries block replay at a time when it must not wait.

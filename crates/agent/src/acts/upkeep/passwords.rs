@@ -11,8 +11,8 @@ use api::names;
 use postgres::Session;
 use postgres::catalog::passwords::{Account, Difference, StoredPassword, apply};
 
-use crate::acts::context::Context;
 use crate::configuration::cluster_config::PasswordSecrets;
+use crate::member::context::Context;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 

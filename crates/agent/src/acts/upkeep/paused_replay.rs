@@ -5,7 +5,7 @@
 
 use postgres::settings::parameters::in_use;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// Finds out whether only a restart ends the pause. A pause that a user has asked for stays.
 pub(super) async fn check_pause(context: &Context) -> anyhow::Result<()> {

@@ -20,8 +20,8 @@ use postgres::replication::standbys::{end_walsender, walsenders};
 use postgres::server::replication_connection::release_xmin;
 
 use super::removed_members;
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(5);
 /// A standby creates a slot for a peer only if the peer's last message is more recent than this.

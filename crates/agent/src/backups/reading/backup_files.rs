@@ -11,8 +11,8 @@ use postgres::command::stall::{Sample, pause_after, run_unless_stalled};
 use postgres::files::off_thread;
 use tokio::time::Instant;
 
-use crate::acts::act_progress::ActProgress;
 use crate::configuration::memory_limit::read_memory_limit;
+use crate::member::act_progress::ActProgress;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 /// A resumed copy first compares the checksums of the files that exist, at least this many bytes a second.

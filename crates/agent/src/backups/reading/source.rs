@@ -15,8 +15,8 @@ use ha::{Instant, Timeline};
 use jiff::Timestamp;
 
 use super::lineage::{EarlierDirectory, Lineage};
-use crate::acts::act_progress::ActProgress;
 use crate::backups::{BackupContext, open};
+use crate::member::act_progress::ActProgress;
 
 pub(crate) const SUBDIRECTORY: &str = "restore";
 /// An operation is given up after this many failures in a row without progress, while the store answers.

@@ -14,10 +14,10 @@ use tokio::sync::mpsc;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
 use super::{POLL_INTERVAL, late_writes, loading_server, own_thread, report, retries};
-use crate::acts::context::Context;
 use crate::bootstrap::first_start::{self, NewData};
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::bootstrap::{init_sql, initialise};
+use crate::member::context::Context;
 
 const START_RETRY_PAUSE: Duration = Duration::from_secs(10);
 

@@ -5,8 +5,8 @@ use api::{ImportSource, MemberSettings, ShortList};
 use import::{ImportReport, SourceChanges};
 
 use super::report;
-use crate::acts::context::Context;
 use crate::bootstrap::init_sql::wait_until_unwanted;
+use crate::member::context::Context;
 
 /// Returns once the spec accepts the writes, and fails if a restart asks for another copy. The copy is kept
 /// meanwhile, because the source's counters can raise a false alarm.

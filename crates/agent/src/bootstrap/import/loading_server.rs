@@ -9,9 +9,9 @@ use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
 use postgres::settings::{GateState, WalRetention};
 
-use crate::acts::context::Context;
 use crate::acts::{start, stop};
 use crate::configuration::memory_limit::read_memory_limit;
+use crate::member::context::Context;
 use crate::server::local_server::LocalServer;
 
 const PARAMETERS: &[&str] = &[

@@ -16,8 +16,8 @@ use postgres::Layout;
 use postgres::files::off_thread;
 
 use super::{retries, turn};
-use crate::acts::context::Context;
 use crate::configuration::cluster_config::write_private;
+use crate::member::context::Context;
 use crate::routes::apply_status;
 
 pub(super) fn note_progress(context: &Context, progress: ImportProgress) {

@@ -16,8 +16,8 @@ use kubernetes::{ErrorClass, FieldManager};
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, retries};
-use crate::acts::context::Context;
 use crate::bootstrap::other_members;
+use crate::member::context::Context;
 
 /// Each report is a write to the API server (K19).
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);

@@ -9,8 +9,8 @@ use postgres::verification::dropped_database::{InvalidDatabase, WalSearch, list_
 
 use super::plan::RestorePlan;
 use super::recovery::ReplayEnd;
-use crate::acts::context::Context;
 use crate::backups::reading::source::Source;
+use crate::member::context::Context;
 
 /// A drop lasts for one checkpoint. A database that became invalid more WAL ago was unusable in the original.
 const MAX_SEARCHED_BYTES: u64 = 4 << 30;

@@ -13,7 +13,7 @@ use ha::Lsn;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// WAL is archived within this time after it was written: `archive_timeout` plus the time to push the file.
 const ARCHIVED_AFTER: Duration = Duration::from_secs(75);

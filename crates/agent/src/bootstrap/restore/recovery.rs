@@ -18,10 +18,10 @@ use postgres::wal::timeline_history::History;
 use super::original::OriginalPosition;
 use super::plan::RestorePlan;
 use super::wal_fetch::{UnreadableFile, WalFetcher};
-use crate::acts::context::Context;
 use crate::acts::start;
 use crate::backups::reading::source::Source;
 use crate::bootstrap::init_attempt::Interrupted;
+use crate::member::context::Context;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::bail;
 use tokio::time::Instant;
 
-use crate::acts::act_progress::ActProgress;
+use crate::member::act_progress::ActProgress;
 use crate::server::local_server::LocalServer;
 use crate::server::measured_volume::ExpectedData;
 

@@ -7,7 +7,6 @@ use backup::PgBackRest;
 use ha::Timeline;
 
 use super::earlier_versions;
-use crate::acts::context::Context;
 use crate::backups::open;
 use crate::backups::reading::chain::{self, Choice, Doubt};
 use crate::backups::reading::directories::{self, Owner};
@@ -16,6 +15,7 @@ use crate::backups::reading::reach;
 use crate::backups::reading::source::{self, SUBDIRECTORY};
 use crate::backups::reading::survey::{self, Contents, Found, Survey};
 use crate::bootstrap::earlier_backups::{self, owner_of};
+use crate::member::context::Context;
 
 const NOT_KNOWN: &str = "the cluster is not created until the repository shows whether it has backups \
     of it (with a new bucket or prefix, it begins without its earlier data)";

@@ -13,10 +13,10 @@ use postgres::command::process_work::ProcessWork;
 use postgres::files::binaries::Binaries;
 use postgres::verification::amcheck::{check_database, list_databases};
 
-use crate::acts::context::Context;
 use crate::acts::stop;
 use crate::backups::reading::backup_files::restore_processes;
 use crate::configuration::cluster_config::ClusterConfig;
+use crate::member::context::Context;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";

@@ -17,12 +17,12 @@ use tokio::time::Instant;
 
 use super::original::OriginalPosition;
 use super::plan::RestorePlan;
-use crate::acts::context::Context;
 use crate::backups::reading::read_ahead::ReadAhead;
 use crate::backups::reading::source::{Retries, Source};
 use crate::backups::wal::transfers::MAX_AT_ONCE;
 use crate::cli::archive_command::quote;
 use crate::cli::restore_command::{FETCHED, MISSING};
+use crate::member::context::Context;
 
 const PROGRESS: &str = "replaying the archive";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);

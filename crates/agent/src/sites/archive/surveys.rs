@@ -16,8 +16,8 @@ use tokio::time::sleep;
 
 use super::contents::{Contents, LastSegment, read_contents, read_last_segment};
 use super::{Store, unless_silent};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use crate::sites::SiteConfig;
 
 const TICK: Duration = Duration::from_millis(200);

@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::{FeedProgress, TICK, is_allowed};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 use crate::sites::SiteConfig;
 use crate::sites::archive::segments::Segment;
 

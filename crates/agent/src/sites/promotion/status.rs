@@ -9,7 +9,7 @@ use ha::{Announcement, Epoch, Instant, MemberName, Record};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// Each change of the status makes the operator reconcile the cluster.
 const FIGURES_INTERVAL: Duration = Duration::from_secs(5);

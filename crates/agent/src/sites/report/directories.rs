@@ -8,9 +8,9 @@ use ha::BackupDirectory;
 use ha::site::{StartNotice, Tenure};
 
 use super::TICK;
-use crate::acts::context::Context;
 use crate::backups::open;
 use crate::backups::reading::directories;
+use crate::member::context::Context;
 
 /// Listing costs money, and directories seldom go.
 const INTERVAL: Duration = Duration::from_secs(300);

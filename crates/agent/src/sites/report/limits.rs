@@ -8,7 +8,7 @@ use postgres::Session;
 use postgres::settings::parameters::{built_in, in_use, slot_retention};
 use postgres::settings::{GateState, WalRetention};
 
-use crate::acts::context::Context;
+use crate::member::context::Context;
 
 /// Work fails when one of these is used up, and only a restart raises it.
 const NAMES: [&str; 9] = [

@@ -13,10 +13,10 @@ use postgres::Session;
 use postgres::catalog::databases::{RolePassword, read_role_passwords};
 use postgres::catalog::scram::Verifier;
 
-use crate::acts::context::Context;
 use crate::acts::upkeep::passwords::list_differing_secrets;
 use crate::clock;
 use crate::databases::apply::read_wanted;
+use crate::member::context::Context;
 
 /// The operator answers a new salt within this time, unless it is away or the cluster is paused.
 const ANSWER_TIME: Duration = Duration::from_secs(60);

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::limits::{self, Limits};
 use super::passwords::PasswordComparison;
 use super::{Standing, TICK};
-use crate::acts::context::Context;
+use crate::member::context::Context;
 use crate::sites::{SiteConfig, is_standby_site};
 
 const INTERVAL: Duration = Duration::from_secs(10);

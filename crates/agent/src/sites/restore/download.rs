@@ -14,11 +14,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use super::choice::{ChosenBackup, CopyEnd};
-use crate::acts::act_progress::ActProgress;
-use crate::acts::context::Context;
 use crate::acts::repair::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::backups::reading::backup_files::{BackupCopy, measure};
 use crate::clock;
+use crate::member::act_progress::ActProgress;
+use crate::member::context::Context;
 use crate::sites::archive::segments::{Segment, SegmentReader};
 use crate::sites::archive::surveys::RETRY_PERIOD;
 use crate::sites::archive::{Silent, Store, unless_silent, wait_for_answer};

@@ -20,9 +20,9 @@ use tokio::time::sleep;
 use super::choice::{ChosenBackup, CopyEnd};
 use super::download::{Download, NoRoom, RESERVE_BYTES, free_bytes};
 use super::{adopt_copy, choose_backup, copy_end};
-use crate::acts::context::Context;
 use crate::acts::stop::stop_postgres;
 use crate::backups::reading::backup_files::measure;
+use crate::member::context::Context;
 use crate::sites::duties::Duties;
 use crate::sites::{SiteConfig, is_standby_site};
 

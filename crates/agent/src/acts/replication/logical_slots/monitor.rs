@@ -18,8 +18,8 @@ use postgres::replication::logical_slots::sync::{
 use postgres::replication::logical_slots::{SlotInventory, SlotSurvey};
 
 use super::{check_whether_rules_apply, rules_apply, survey_and_store, walsenders};
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);

@@ -6,8 +6,8 @@ use ha::Condition;
 use postgres::Session;
 use postgres::replication::logical_slots::consumers::{Sender, max_senders, senders};
 
-use crate::acts::context::Context;
 use crate::clock;
+use crate::member::context::Context;
 
 /// A peer that has been silent for longer is not trying to connect.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);

@@ -17,7 +17,7 @@ const RATE_WINDOW: Duration = Duration::from_secs(60);
 const NEGLIGIBLE_RATE: u64 = 64 << 10;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Futile {
+pub(crate) enum Futile {
     #[error(
         "the leader's data and the WAL that is written during the copy do not fit into {mebibytes} MiB; raise \
          {size_field}, or set spec.backup, so that the member starts from a backup and the WAL archive"
@@ -31,14 +31,14 @@ pub(super) enum Futile {
 }
 
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Circumstances {
+pub(crate) struct Circumstances {
     /// The free bytes of the volume.
-    pub(super) room: u64,
+    pub(crate) room: u64,
     /// The `metadata.generation` of the spec.
-    pub(super) generation: i64,
+    pub(crate) generation: i64,
     /// The end of the leader's WAL.
-    pub(super) written: Option<Lsn>,
-    pub(super) at: Instant,
+    pub(crate) written: Option<Lsn>,
+    pub(crate) at: Instant,
 }
 
 impl Circumstances {
@@ -79,7 +79,7 @@ impl Attempts {
 }
 
 impl CloneHistory {
-    pub(super) fn ensure_promising(&self, now: Circumstances, size_field: &str) -> Result<(), Futile> {
+    pub(crate) fn ensure_promising(&self, now: Circumstances, size_field: &str) -> Result<(), Futile> {
         let mut attempts = self.0.lock();
         let Some(last) = attempts.last else { return Ok(()) };
         let futile = if attempts.lacked_room {
@@ -97,18 +97,18 @@ impl CloneHistory {
         Err(futile)
     }
 
-    pub(super) fn note(&self, circumstances: Circumstances, outcome: &Result<(), CloneError>) {
+    pub(crate) fn note(&self, circumstances: Circumstances, outcome: &Result<(), CloneError>) {
         let mut attempts = self.0.lock();
         attempts.last = Some(circumstances);
         attempts.lacked_room = outcome.as_ref().is_err_and(CloneError::lacks_space);
         attempts.wasted += u32::from(outcome.is_ok());
     }
 
-    pub(super) fn note_backup(&self) {
+    pub(crate) fn note_backup(&self) {
         self.0.lock().has_tried_backup = true;
     }
 
-    pub(super) fn has_tried_backup(&self) -> bool {
+    pub(crate) fn has_tried_backup(&self) -> bool {
         self.0.lock().has_tried_backup
     }
 
