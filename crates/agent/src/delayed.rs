@@ -9,11 +9,11 @@ mod receiver;
 pub(crate) mod report;
 mod schedule;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
-use api::PoolRole;
 use ha::{Instant, Lsn, Position, Upstream};
 use jiff::Timestamp;
 use parking_lot::{Mutex, MutexGuard};
@@ -24,15 +24,43 @@ use postgres::replication::spool::{self, Spool};
 use tokio::sync::Notify;
 
 use crate::acts::promises::promise_to_receive;
-use crate::member::context::Context;
+use crate::member::Member;
 use receiver::RunningReceiver;
 use schedule::Schedule;
 
 const HOLD_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The member together with the state of its shadow.
+pub(crate) struct ShadowContext {
+    member: Arc<Member>,
+    shadow: Arc<Shadow>,
+}
+
+impl ShadowContext {
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        Self { shadow: Arc::default(), member }
+    }
+
+    /// The driver calls this with every decision.
+    pub(crate) fn limit_release(&self, limit: Option<Position>) {
+        let before = std::mem::replace(&mut self.shadow.state().limit, limit.map(|limit| limit.lsn));
+        if before.is_none() && limit.is_some() {
+            self.shadow.feed_now.notify_one();
+        }
+    }
+}
+
+impl Deref for ShadowContext {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}
+
 /// What the acts and tasks of a shadow share. Other members leave it empty.
 #[derive(Default)]
-pub(crate) struct Shadow {
+struct Shadow {
     /// Whoever changes the spool's files holds this lock. `None` while the spool is not open.
     spool: tokio::sync::Mutex<Option<OpenSpool>>,
     receiver: tokio::sync::Mutex<Option<RunningReceiver>>,
@@ -85,24 +113,12 @@ impl Shadow {
         let extent = SpoolExtent { point: spool.point(), end: spool.end(), resumes_at: spool.resumes_at() };
         self.state().spool = Some(extent);
     }
-
-    /// The driver calls this with every decision.
-    pub(crate) fn limit_release(&self, limit: Option<Position>) {
-        let before = std::mem::replace(&mut self.state().limit, limit.map(|limit| limit.lsn));
-        if before.is_none() && limit.is_some() {
-            self.feed_now.notify_one();
-        }
-    }
-}
-
-pub(crate) fn is_shadow(context: &Context) -> bool {
-    context.config.pool_role == Some(PoolRole::Delayed)
 }
 
 /// Starts the tasks of a shadow. Any other member deletes the spool that its volume may have from a time as a
 /// shadow. Call this before the first act.
-pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
-    if is_shadow(context) {
+pub(crate) async fn start(context: &Arc<ShadowContext>) -> anyhow::Result<()> {
+    if context.is_shadow() {
         tokio::spawn(feed::feed_repeatedly(Arc::clone(context)));
         tokio::spawn(receiver::watch_volume(Arc::clone(context)));
         return Ok(());
@@ -121,8 +137,8 @@ pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
 }
 
 /// Returns [`ha::View::held`] and [`ha::View::spool`].
-pub(crate) fn observe(context: &Context) -> (bool, Option<ha::Spool>) {
-    if !is_shadow(context) {
+pub(crate) fn observe(context: &ShadowContext) -> (bool, Option<ha::Spool>) {
+    if !context.is_shadow() {
         return (false, None);
     }
     let (schedule, state) = (Schedule::current(context), context.shadow.state().clone());
@@ -139,7 +155,7 @@ pub(crate) fn observe(context: &Context) -> (bool, Option<ha::Spool>) {
 }
 
 /// A failure becomes the shadow's problem instead of failing the act, which may also have to start PostgreSQL.
-pub(crate) async fn receive(context: &Context, from: &Upstream) {
+pub(crate) async fn receive(context: &ShadowContext, from: &Upstream) {
     if let Err(error) = start_receiving(context, from).await {
         let error = format!("{error:#}");
         tracing::warn!(error, "the shadow cannot start its stream");
@@ -147,7 +163,7 @@ pub(crate) async fn receive(context: &Context, from: &Upstream) {
     }
 }
 
-async fn start_receiving(context: &Context, from: &Upstream) -> anyhow::Result<()> {
+async fn start_receiving(context: &ShadowContext, from: &Upstream) -> anyhow::Result<()> {
     let shadow = &context.shadow;
     receiver::stop(shadow).await;
     promise_to_receive(context, from).await?;
@@ -160,7 +176,7 @@ async fn start_receiving(context: &Context, from: &Upstream) -> anyhow::Result<(
     started
 }
 
-pub(crate) async fn trim_spool(context: &Context, to: Position) -> anyhow::Result<()> {
+pub(crate) async fn trim_spool(context: &ShadowContext, to: Position) -> anyhow::Result<()> {
     receiver::stop(&context.shadow).await;
     let shadow = Arc::clone(&context.shadow);
     // A thread of its own keeps the lock even if the act is cancelled.
@@ -178,7 +194,7 @@ pub(crate) async fn trim_spool(context: &Context, to: Position) -> anyhow::Resul
 
 /// Deletes the spool with the copy that it continues. The promise must already say that the copy is unusable,
 /// or the spool would be created again.
-pub(crate) async fn discard_spool(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn discard_spool(context: &ShadowContext) -> anyhow::Result<()> {
     receiver::stop(&context.shadow).await;
     let (shadow, layout) = (Arc::clone(&context.shadow), context.server.layout.clone());
     let discard = move || {
@@ -194,7 +210,7 @@ pub(crate) async fn discard_spool(context: &Context) -> anyhow::Result<()> {
 
 /// Runs a clone that replaces the data directory, but gives it up if a shadow is held meanwhile.
 pub(crate) async fn clone_unless_held(
-    context: &Context,
+    context: &ShadowContext,
     clone: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     ensure_not_held(context)?;
@@ -214,14 +230,14 @@ pub(crate) async fn clone_unless_held(
 }
 
 /// Fails if this is a held shadow with a readable copy.
-pub(crate) fn ensure_not_held(context: &Context) -> anyhow::Result<()> {
-    if is_shadow(context) && has_usable_copy(context) && Schedule::current(context).is_held() {
+pub(crate) fn ensure_not_held(context: &ShadowContext) -> anyhow::Result<()> {
+    if context.is_shadow() && has_usable_copy(context) && Schedule::current(context).is_held() {
         bail!("the shadow is held, so its data is not replaced");
     }
     Ok(())
 }
 
-fn has_usable_copy(context: &Context) -> bool {
-    let promise = context.promise.get();
+fn has_usable_copy(member: &Member) -> bool {
+    let promise = member.promise.get();
     promise.bootstrap == ha::Bootstrap::Member && !promise.rewinding && promise.catching_up.is_none()
 }

@@ -38,7 +38,7 @@ use crate::acts::upkeep::UpkeepTimes;
 use crate::clock;
 use crate::configuration::agent_config::AgentConfig;
 use crate::major_upgrade::jobs::UpgradeJobs;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::peers::Channel;
 use crate::protocol_state::record::SwapOutcome;
 use crate::reporting::http::StatusHandle;
@@ -50,6 +50,7 @@ use crate::server::postgres_probe::PostgresProbe;
 use crate::server::postmaster::Postmaster;
 use act_slot::ActSlot;
 use decision_log::DecisionLog;
+use dispatch::Features;
 use image_change::ImageChange;
 use pod_termination::{PodTermination, Work};
 use proof_note::ProofNote;
@@ -72,7 +73,8 @@ pub(crate) async fn run(
 }
 
 struct Driver {
-    context: Arc<Context>,
+    member: Arc<Member>,
+    features: Arc<Features>,
 
     // For `observe`:
     wakeups: Wakeups,
@@ -106,14 +108,14 @@ struct Driver {
 impl Driver {
     async fn run_loop(mut self) -> anyhow::Result<()> {
         loop {
-            self.context.server.postmaster.progress().touch();
+            self.member.server.postmaster.progress().touch();
             self.wait_for_new_probe().await;
             let now = clock::now();
             let wake_at = match self.run_iteration(now) {
                 Some(outcome) if outcome.finished => {
                     tracing::info!("PostgreSQL is stopped and nothing is left to do: the pod may end");
-                    self.context.server.postmaster.report_finished()?;
-                    self.context.server.postmaster.supervisor_gone().await;
+                    self.member.server.postmaster.report_finished()?;
+                    self.member.server.postmaster.supervisor_gone().await;
                     return Ok(());
                 }
                 Some(outcome) => outcome.wake_at,
@@ -127,16 +129,16 @@ impl Driver {
 
     /// Returns `None` until the cluster's settings have been read, because every decision needs them.
     fn run_iteration(&mut self, now: Instant) -> Option<IterationOutcome> {
-        let wanted = self.context.cluster_config.get().settings?;
+        let wanted = self.member.cluster_config.get().settings?;
         let view = self.observe(&wanted, now);
         let decision = ha::decide(&mut self.memory, &view, now);
         self.log.decided(now, &view, &decision);
         if self.memory.is_proven() && matches!(&view.postgres, ha::Postgres::Standby(it) if it.streaming) {
-            self.proof_note.write(&self.context.server.postmaster);
+            self.proof_note.write(&self.member.server.postmaster);
         }
         let announcement = self.publish(&wanted, &view, &decision, now);
         self.act(&wanted, &view, &decision, &announcement, now);
-        let is_gone = self.context.server.postmaster.current_state().is_gone();
+        let is_gone = self.member.server.postmaster.current_state().is_gone();
         let finished = view.terminating
             && ((is_gone && image_change::is_due(&view))
                 || self.pod_termination.may_end(&view, self.work(), now));
@@ -156,7 +158,7 @@ impl Driver {
     /// Waits briefly for a probe of PostgreSQL that is newer than the last act, because older probes do not
     /// show the act's changes. Meanwhile, the peers keep receiving the state that this member last announced.
     async fn wait_for_new_probe(&mut self) {
-        let last_act_ended_at = self.context.server.acts.last_ended_at();
+        let last_act_ended_at = self.member.server.acts.last_ended_at();
         let _ = tokio::time::timeout(
             MAX_ITERATION_INTERVAL,
             self.wakeups.wait_for_probe_since(last_act_ended_at),
@@ -166,10 +168,10 @@ impl Driver {
 
     /// Waits for at most `pause` until an input changes or a background task ends.
     async fn wait_for_event(&mut self, pause: Duration) {
-        let Self { context, act_slot, routes, swap, wakeups, .. } = self;
+        let Self { member, act_slot, routes, swap, wakeups, .. } = self;
         tokio::select! {
             () = tokio::time::sleep(pause) => {}
-            () = wakeups.wait_for_any(&context.channel) => {}
+            () = wakeups.wait_for_any(&member.channel) => {}
             () = routes.wait_for_call(clock::now) => {}
             ended = act_slot.wait_for_end(clock::now) => self.report_ended_act(&ended),
             outcome = wait_for_swap(swap) => self.handle_swap_outcome(outcome),

@@ -16,6 +16,7 @@ pub(crate) mod outcome;
 pub(crate) mod pause_clock;
 mod state;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,15 +29,43 @@ use tokio::sync::watch;
 
 use crate::backups::major_upgrade::LastWal;
 use crate::configuration::agent_config::AgentConfig;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::supervisor::next_container::NextContainer;
 pub(crate) use state::UpgradeState;
 
 const NEXT_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const VOLUME_PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The member together with the state of its upgrade.
+pub(crate) struct UpgradeContext {
+    member: Arc<Member>,
+    upgrade: SharedUpgrade,
+}
+
+impl UpgradeContext {
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        Self { upgrade: SharedUpgrade::new(&member.config), member }
+    }
+
+    pub(crate) fn state(&self) -> UpgradeState {
+        self.upgrade.get()
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<UpgradeState> {
+        self.upgrade.state.subscribe()
+    }
+}
+
+impl Deref for UpgradeContext {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}
+
 /// What the acts and jobs of an upgrade share.
-pub(crate) struct SharedUpgrade {
+struct SharedUpgrade {
     state: watch::Sender<UpgradeState>,
     results: Mutex<StepResults>,
     /// Whoever changes `pgdata.upgrade` holds this lock.
@@ -53,7 +82,7 @@ struct StepResults {
 }
 
 impl SharedUpgrade {
-    pub(crate) fn new(config: &AgentConfig) -> Self {
+    fn new(config: &AgentConfig) -> Self {
         Self {
             state: watch::Sender::default(),
             results: Mutex::default(),
@@ -62,12 +91,8 @@ impl SharedUpgrade {
         }
     }
 
-    pub(crate) fn get(&self) -> UpgradeState {
+    fn get(&self) -> UpgradeState {
         self.state.borrow().clone()
-    }
-
-    pub(crate) fn subscribe(&self) -> watch::Receiver<UpgradeState> {
-        self.state.subscribe()
     }
 
     fn update(&self, change: impl FnOnce(&mut UpgradeState)) {
@@ -80,7 +105,7 @@ impl SharedUpgrade {
 
     async fn wait_until(&self, holds: impl FnMut(&UpgradeState) -> bool) {
         // `self` has the sender, so the channel cannot close.
-        self.subscribe().wait_for(holds).await.ok();
+        self.state.subscribe().wait_for(holds).await.ok();
     }
 
     fn announce(&self, system_identifier: u64, step: AttemptStep) {
@@ -99,9 +124,9 @@ impl SharedUpgrade {
 }
 
 /// Finds out what an earlier agent process has left. Call this before the first view.
-pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
-    let Context { server, upgrade: shared, .. } = &**context;
-    let led_attempt = |record: Record| record.upgrade.is_some() && record.names(&context.member());
+pub(crate) async fn start(context: &Arc<UpgradeContext>) -> anyhow::Result<()> {
+    let (server, shared) = (&context.server, &context.upgrade);
+    let led_attempt = |record: Record| record.upgrade.is_some() && record.names(&context.id());
     let may_have_converted = context.promise.get().last_record.is_some_and(led_attempt)
         && server.postmaster.current_state().pid().is_none();
     let layout = server.layout.clone();
@@ -115,7 +140,7 @@ pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
     Ok(())
 }
 
-async fn watch_next_container(context: Arc<Context>) {
+async fn watch_next_container(context: Arc<UpgradeContext>) {
     let mut config = context.cluster_config.subscribe();
     loop {
         if context.settings().is_ok_and(|settings| settings.upgrade.is_some()) {
@@ -132,7 +157,7 @@ async fn watch_next_container(context: Arc<Context>) {
     }
 }
 
-async fn watch_volume(context: Arc<Context>) {
+async fn watch_volume(context: Arc<UpgradeContext>) {
     let mut config = context.cluster_config.subscribe();
     loop {
         if context.settings().is_ok_and(|settings| settings.upgrade.is_some()) {

@@ -28,21 +28,16 @@ mod view;
 
 use ha::site::SiteStep;
 
-use crate::member::context::Context;
 pub(crate) use duties::{assign_duties, is_partner_switching};
 pub(crate) use feed::without_feed;
-pub(crate) use shared::{SharedSite, SiteFacts};
+pub(crate) use shared::{SiteContext, SiteFacts};
 use tasks::SiteConfig;
 pub(crate) use tasks::start;
 pub(crate) use tenure::prepare_opening;
 pub(crate) use view::add_to_view;
 
-pub(crate) fn is_standby_site(context: &Context) -> bool {
-    context.protocol.last_known_record().is_some_and(|record| record.is_standby_site())
-}
-
 /// Carries out an act that the protocol has ordered.
-pub(crate) async fn run_step(context: &Context, step: SiteStep) -> anyhow::Result<()> {
+pub(crate) async fn run_step(context: &SiteContext, step: SiteStep) -> anyhow::Result<()> {
     match step {
         SiteStep::Resign(notices) => tenure::resign(context, notices).await,
         SiteStep::Join(start) => Box::pin(tenure::join(context, *start)).await,

@@ -10,7 +10,7 @@ pub(crate) mod monitor;
 pub(crate) mod platform;
 
 use std::sync::OnceLock;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 
 use anyhow::{Context as _, bail};
 use api::RefusedImage;
@@ -24,7 +24,8 @@ use serde::{Deserialize, Serialize};
 use super::stop;
 use crate::configuration::agent_config::AgentConfig;
 use crate::configuration::parameters::parse_user_parameters;
-use crate::member::context::Context;
+use crate::member::Member;
+use crate::member::image_check::ImageCheck;
 
 /// What the volume remembers of the last image that served on it.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
@@ -60,37 +61,21 @@ impl CollationNote {
     }
 }
 
-/// Whether this pod may serve with its image.
-pub(crate) struct ImageCheck {
-    is_pending: AtomicBool,
-    /// The image that a roll-out has brought, unless this pod had passed when the agent started.
-    new_image: Option<String>,
-    platform: String,
-    refusal: OnceLock<RefusedImage>,
-}
-
-impl ImageCheck {
-    pub(crate) async fn load(config: &AgentConfig) -> Self {
-        let (note, platform) = (CollationNote::load(&config.layout()).await, platform::name());
-        let new_image =
-            config.new_image.clone().filter(|_| note.passed_pod.as_ref() != Some(&config.pod_uid));
-        let is_pending = new_image.is_some() || note.platform.is_some_and(|noted| noted != platform);
-        let missing = new_image.is_some().then(extensions::find_missing_files).flatten();
-        let refusal = missing
-            .map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, extensions::MOUNTED_FIELD, &why)));
-        Self { is_pending: is_pending.into(), new_image, platform, refusal: refusal.unwrap_or_default() }
-    }
-
-    pub(crate) fn is_pending(&self) -> bool {
-        self.is_pending.load(Ordering::Acquire)
-    }
+pub(crate) async fn load_image_check(config: &AgentConfig) -> ImageCheck {
+    let (note, platform) = (CollationNote::load(&config.layout()).await, platform::name());
+    let new_image = config.new_image.clone().filter(|_| note.passed_pod.as_ref() != Some(&config.pod_uid));
+    let is_pending = new_image.is_some() || note.platform.is_some_and(|noted| noted != platform);
+    let missing = new_image.is_some().then(extensions::find_missing_files).flatten();
+    let refusal = missing
+        .map(|why| OnceLock::from(refuse_extensions(&config.pod_uid, extensions::MOUNTED_FIELD, &why)));
+    ImageCheck { is_pending: is_pending.into(), new_image, platform, refusal: refusal.unwrap_or_default() }
 }
 
 /// The image of a new major version is judged by the upgrade's check, so the note about its predecessor must go.
-pub(crate) async fn forget_previous_image(context: &Context) -> anyhow::Result<()> {
-    let passed_pod = Some(context.config.pod_uid.clone());
-    CollationNote { passed_pod, ..CollationNote::default() }.store(&context.server.layout).await?;
-    context.image_check.is_pending.store(false, Ordering::Release);
+pub(crate) async fn forget_previous_image(member: &Member) -> anyhow::Result<()> {
+    let passed_pod = Some(member.config.pod_uid.clone());
+    CollationNote { passed_pod, ..CollationNote::default() }.store(&member.server.layout).await?;
+    member.image_check.is_pending.store(false, Ordering::Release);
     Ok(())
 }
 
@@ -99,40 +84,40 @@ fn refuse_extensions(pod_uid: &str, field: &str, why: &str) -> RefusedImage {
     RefusedImage { image: field.to_owned(), pod_uid: pod_uid.to_owned(), message }
 }
 
-fn is_accepted(context: &Context, image: &str) -> bool {
-    context.settings().is_ok_and(|settings| settings.accept_collation_change_of.as_deref() == Some(image))
+fn is_accepted(member: &Member, image: &str) -> bool {
+    member.settings().is_ok_and(|settings| settings.accept_collation_change_of.as_deref() == Some(image))
 }
 
 /// Why PostgreSQL must stay stopped, if it must.
-pub(super) fn refusal(context: &Context) -> Option<&RefusedImage> {
-    context
+pub(super) fn refusal(member: &Member) -> Option<&RefusedImage> {
+    member
         .image_check
         .refusal
         .get()
-        .filter(|it| context.image_check.is_pending() && !is_accepted(context, &it.image))
+        .filter(|it| member.image_check.is_pending() && !is_accepted(member, &it.image))
 }
 
 /// Succeeds if this pod may serve. Stops PostgreSQL if its image changes a collation.
-pub(super) async fn check_new_image(context: &Context) -> anyhow::Result<()> {
-    if !context.image_check.is_pending() {
+pub(super) async fn check_new_image(member: &Member) -> anyhow::Result<()> {
+    if !member.image_check.is_pending() {
         return Ok(());
     }
-    match &context.image_check.new_image {
-        Some(image) => Box::pin(compare_with_previous(context, image)).await?,
-        None => Box::pin(platform::check(context)).await?,
+    match &member.image_check.new_image {
+        Some(image) => Box::pin(compare_with_previous(member, image)).await?,
+        None => Box::pin(platform::check(member)).await?,
     }
-    context.image_check.is_pending.store(false, Ordering::Release);
+    member.image_check.is_pending.store(false, Ordering::Release);
     Ok(())
 }
 
-async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result<()> {
-    let (layout, pod_uid) = (&context.server.layout, context.config.pod_uid.clone());
-    if let Some((field, why)) = extensions::find_lost_module(&context.server).await? {
-        let refused = context.image_check.refusal.get_or_init(|| refuse_extensions(&pod_uid, field, &why));
-        stop::stop_postgres(context, StopMode::Fast).await?;
+async fn compare_with_previous(member: &Member, image: &str) -> anyhow::Result<()> {
+    let (layout, pod_uid) = (&member.server.layout, member.config.pod_uid.clone());
+    if let Some((field, why)) = extensions::find_lost_module(&member.server).await? {
+        let refused = member.image_check.refusal.get_or_init(|| refuse_extensions(&pod_uid, field, &why));
+        stop::stop_postgres(member, StopMode::Fast).await?;
         bail!("{}", refused.message);
     }
-    let parameters = parse_user_parameters(&context.parameters.accepted_or(&context.settings()?.postgres))?;
+    let parameters = parse_user_parameters(&member.parameters.accepted_or(&member.settings()?.postgres))?;
     if let Some(why) = find_login_failure(layout, &parameters).await? {
         bail!(
             "with the new image, {why}; choose an image with that library, or correct spec.postgres.parameters"
@@ -141,7 +126,7 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
     let survey =
         CollationSurvey::read(layout).await.context("the new image's collations cannot be checked")?;
     let versions = survey.unrecorded_versions();
-    if !is_accepted(context, image) {
+    if !is_accepted(member, image) {
         let accept = format!("to use the image anyway, set spec.update.acceptCollationChangeOf to {image}");
         let note = CollationNote::load(layout).await;
         let change = survey.change_from(&note.versions).map(|change| {
@@ -151,8 +136,8 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
         if let Some(change) = change.or_else(|| platform::find_harm_of_processor(&survey, &note)) {
             let message = format!("{change}; {accept}, and then follow docs/reference/collations.md");
             let refused = RefusedImage { image: image.to_owned(), pod_uid, message: message.clone() };
-            context.image_check.refusal.get_or_init(|| refused);
-            stop::stop_postgres(context, StopMode::Fast).await?;
+            member.image_check.refusal.get_or_init(|| refused);
+            stop::stop_postgres(member, StopMode::Fast).await?;
             bail!(message);
         }
         if let Some((database, error)) = survey.unread {
@@ -162,7 +147,7 @@ async fn compare_with_previous(context: &Context, image: &str) -> anyhow::Result
             );
         }
     }
-    let platform = Some(context.image_check.platform.clone());
+    let platform = Some(member.image_check.platform.clone());
     CollationNote { versions, passed_pod: Some(pod_uid), platform }.store(layout).await
 }
 

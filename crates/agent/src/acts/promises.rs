@@ -4,12 +4,12 @@ use anyhow::ensure;
 use ha::{Boot, Bootstrap, Epoch, MemberId, Promise, Record, Upstream};
 
 use super::record_checks::ensure_recorded_leader;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// Stores the record of a won election in the promise, and marks this life as leader (§4 step 5, §2).
-pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyhow::Result<()> {
+pub(super) async fn keep_won_record(member: &Member, record: &Record) -> anyhow::Result<()> {
     let record = record.clone();
-    context
+    member
         .promise
         .update(move |promise| {
             promise.bootstrap = Bootstrap::Member;
@@ -27,24 +27,24 @@ pub(super) async fn keep_won_record(context: &Context, record: &Record) -> anyho
 
 /// The first leader's start can fail before [`keep_won_record`]. It must then win an election as a standby, and the
 /// seal of an unrecorded directory would not count.
-pub(super) async fn note_recorded_data(context: &Context) -> anyhow::Result<()> {
-    let (me, boot) = (context.member(), context.server.postmaster.boot());
+pub(super) async fn note_recorded_data(member: &Member) -> anyhow::Result<()> {
+    let (me, boot) = (member.id(), member.server.postmaster.boot());
     let is_won =
         |record: &Record| record.leader.as_ref().is_some_and(|it| it.member() == me && it.boot == boot);
-    if context.promise.get().bootstrap == Bootstrap::Unrecorded
-        && context.protocol.last_known_record().is_some_and(|record| is_won(&record))
+    if member.promise.get().bootstrap == Bootstrap::Unrecorded
+        && member.protocol.last_known_record().is_some_and(|record| is_won(&record))
     {
-        context.promise.update(|promise| promise.bootstrap = Bootstrap::Member).await?;
+        member.promise.update(|promise| promise.bootstrap = Bootstrap::Member).await?;
     }
     Ok(())
 }
 
 /// Call this when a winner has all WAL up to its elected position. Damage behind that, which a human has given
 /// up, is no longer part of the log.
-pub(super) async fn give_up_damaged_wal(context: &Context) -> anyhow::Result<()> {
-    context.server.faults.wal.forget();
-    if context.promise.get().damaged_wal_end.is_some() {
-        context.promise.update(|promise| promise.damaged_wal_end = None).await?;
+pub(super) async fn give_up_damaged_wal(member: &Member) -> anyhow::Result<()> {
+    member.server.faults.wal.forget();
+    if member.promise.get().damaged_wal_end.is_some() {
+        member.promise.update(|promise| promise.damaged_wal_end = None).await?;
     }
     Ok(())
 }
@@ -52,27 +52,27 @@ pub(super) async fn give_up_damaged_wal(context: &Context) -> anyhow::Result<()>
 /// Stores a seal: the promise to acknowledge nothing of an epoch older than `below`. `has_stopped_leading`
 /// means that this life of the member was the leader and has stopped PostgreSQL cleanly.
 pub(super) async fn promise_seal(
-    context: &Context,
+    member: &Member,
     below: Epoch,
     has_stopped_leading: bool,
 ) -> anyhow::Result<()> {
-    let boot = context.server.postmaster.boot();
+    let boot = member.server.postmaster.boot();
     let change = move |promise: &mut Promise| {
         promise.sealed_below = promise.sealed_below.max(below);
         if let Some(led) = promise.led.as_mut().filter(|led| has_stopped_leading && led.boot == boot) {
             led.stopped = true;
         }
     };
-    let promise = context.promise.update(change).await?;
+    let promise = member.promise.update(change).await?;
     ensure!(promise.sealed_below >= below, "the vote for the election is not stored on the volume");
     Ok(())
 }
 
 /// Checks that this member may follow `upstream`, and stores the upstream's epoch in the promise. Call this
 /// before the server starts to stream.
-pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
-    promise_to_receive(context, upstream).await?;
-    context.server.facts.update(|facts| {
+pub(super) async fn promise_to_follow(member: &Member, upstream: &Upstream) -> anyhow::Result<()> {
+    promise_to_receive(member, upstream).await?;
+    member.server.facts.update(|facts| {
         facts.upstream = Some(upstream.clone());
         facts.detached = false;
         facts.end = None;
@@ -81,17 +81,17 @@ pub(super) async fn promise_to_follow(context: &Context, upstream: &Upstream) ->
 }
 
 /// Like [`promise_to_follow`], but gives PostgreSQL no upstream.
-pub(crate) async fn promise_to_receive(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
-    let record = ensure_recorded_leader(context, upstream)?;
-    let promise = context.promise.get();
+pub(crate) async fn promise_to_receive(member: &Member, upstream: &Upstream) -> anyhow::Result<()> {
+    let record = ensure_recorded_leader(member, upstream)?;
+    let promise = member.promise.get();
     ensure!(
         promise.sealed_below <= upstream.epoch,
         "this member has joined the election of epoch {}, and follows no older primary",
         promise.sealed_below
     );
     ensure!(!promise.rewinding, "a rewind of this directory was interrupted");
-    let (me, boot) = (context.member(), context.server.postmaster.boot());
-    context.promise.update(move |promise| keep_followed_record(promise, &record, &me, boot)).await?;
+    let (me, boot) = (member.id(), member.server.postmaster.boot());
+    member.promise.update(move |promise| keep_followed_record(promise, &record, &me, boot)).await?;
     Ok(())
 }
 

@@ -37,7 +37,7 @@ use postgres::{Session, wal::archiver};
 use crate::acts::replication::logical_slots;
 use crate::backups::FinalPush;
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::postmaster::StopOutcome;
 use crate::server::process_handle::ProcessHandle;
 use crate::server::stopped_server;
@@ -87,22 +87,22 @@ struct AwaitedProcesses {
     passive: Vec<ProcessHandle>,
 }
 
-pub(crate) async fn stop_postgres(context: &Context, mode: StopMode) -> anyhow::Result<()> {
+pub(crate) async fn stop_postgres(member: &Member, mode: StopMode) -> anyhow::Result<()> {
     match mode {
-        StopMode::Immediate => context.server.postmaster.kill_all().await?,
-        StopMode::Fast => Box::pin(stop_fast(context)).await?,
+        StopMode::Immediate => member.server.postmaster.kill_all().await?,
+        StopMode::Fast => Box::pin(stop_fast(member)).await?,
     }
-    context.server.facts.reset();
+    member.server.facts.reset();
     Ok(())
 }
 
-async fn stop_fast(context: &Context) -> anyhow::Result<()> {
+async fn stop_fast(member: &Member) -> anyhow::Result<()> {
     let began = clock::now();
-    let is_deleted = Box::pin(FinalPush::prepare(&context.backups)).await;
-    let session = prepare_stop(context).await;
+    let is_deleted = Box::pin(FinalPush::prepare(&member.backups)).await;
+    let session = prepare_stop(member).await;
     // Proxies hold their clients from here on, so this comes after everything slow.
-    let _holding = context.proxies.hold_transactions().await;
-    let awaited = match async { find_awaited_processes(context, &session?).await }.await {
+    let _holding = member.proxies.hold_transactions().await;
+    let awaited = match async { find_awaited_processes(member, &session?).await }.await {
         Ok(awaited) => awaited,
         Err(error) => {
             tracing::info!(
@@ -112,56 +112,56 @@ async fn stop_fast(context: &Context) -> anyhow::Result<()> {
             None
         }
     };
-    let (asked, final_push) = (clock::now(), FinalPush::plan(&context.backups, is_deleted));
+    let (asked, final_push) = (clock::now(), FinalPush::plan(&member.backups, is_deleted));
     // The agent must notice at once that PostgreSQL is stopping. In a switchover, the standbys seal as soon
     // as their streams end. If the leader still saw itself as serving, it would mistake those seals for an
     // attempt to replace it. It would then raise its epoch, and the switchover would start over.
-    let _stopping = context.server.facts.mark_stopping();
-    context.server.probe_now.notify_one();
+    let _stopping = member.server.facts.mark_stopping();
+    member.server.probe_now.notify_one();
     let how = tokio::select! {
-        stopped = context.server.postmaster.stop_fast(wait_for_stop_timeout(context)) => match stopped? {
+        stopped = member.server.postmaster.stop_fast(wait_for_stop_timeout(member)) => match stopped? {
             StopOutcome::Killed => "killed, it took too long",
             StopOutcome::NotRunning => "it did not run",
             StopOutcome::Ended(_) => "by itself",
         },
-        how = end_early(context, awaited.as_ref()) => how?,
+        how = end_early(member, awaited.as_ref()) => how?,
         never = end_passive_walsenders(awaited.as_ref()) => match never {},
     };
     let millis = |to: Instant, from: Instant| u64::try_from(to.since(from).as_millis()).unwrap_or(u64::MAX);
     let (prepared_millis, stop_millis) = (millis(asked, began), millis(clock::now(), asked));
     tracing::info!(how, prepared_millis, stop_millis, "stopped");
     if let Some(push) = final_push {
-        Box::pin(push.run(&context.backups)).await;
+        Box::pin(push.run(&member.backups)).await;
     }
     Ok(())
 }
 
 /// Stops a primary and lets it exit by itself, because a major upgrade needs every standby and every consumer
 /// of a slot to have all its WAL. Calls `on_pause` when clients begin to wait.
-pub(crate) async fn stop_for_upgrade(context: &Context, on_pause: impl FnOnce()) -> anyhow::Result<()> {
-    let session = prepare_stop(context).await?;
+pub(crate) async fn stop_for_upgrade(member: &Member, on_pause: impl FnOnce()) -> anyhow::Result<()> {
+    let session = prepare_stop(member).await?;
     on_pause();
-    let _holding = context.proxies.hold_transactions().await;
-    let awaited = find_awaited_processes(context, &session).await?.context("PostgreSQL is a standby")?;
-    if let Err(error) = Box::pin(consumers::await_confirmations(context, &session)).await {
+    let _holding = member.proxies.hold_transactions().await;
+    let awaited = find_awaited_processes(member, &session).await?.context("PostgreSQL is a standby")?;
+    if let Err(error) = Box::pin(consumers::await_confirmations(member, &session)).await {
         // They may still confirm during the stop, and `pg_upgrade` checks that.
         tracing::warn!(error = format!("{error:#}"), "the consumers have not confirmed before the stop");
     }
     drop(session);
-    let _stopping = context.server.facts.mark_stopping();
-    context.server.probe_now.notify_one();
+    let _stopping = member.server.facts.mark_stopping();
+    member.server.probe_now.notify_one();
     let stopped = tokio::select! {
-        stopped = context.server.postmaster.stop_fast(wait_for_stop_timeout(context)) => stopped,
-        never = end_late_walsenders(context, &awaited) => match never {},
+        stopped = member.server.postmaster.stop_fast(wait_for_stop_timeout(member)) => stopped,
+        never = end_late_walsenders(member, &awaited) => match never {},
     };
     // If the server still runs, the main loop has to open the gate again.
-    stopped.inspect_err(|_| context.server.facts.update(|facts| facts.gate = Gate::Closed))?;
-    context.server.facts.reset();
+    stopped.inspect_err(|_| member.server.facts.update(|facts| facts.gate = Gate::Closed))?;
+    member.server.facts.reset();
     Ok(())
 }
 
 /// A standby that keeps up is spared until the shutdown checkpoint is written, however long that takes.
-async fn end_late_walsenders(context: &Context, awaited: &AwaitedProcesses) -> Infallible {
+async fn end_late_walsenders(member: &Member, awaited: &AwaitedProcesses) -> Infallible {
     tokio::time::sleep(UPGRADE_WALSENDER_GRACE).await;
     let mut is_written = false;
     loop {
@@ -169,22 +169,22 @@ async fn end_late_walsenders(context: &Context, awaited: &AwaitedProcesses) -> I
         for stream in awaited.streams.iter().filter(|stream| is_written || !stream.can_take_over) {
             stream.process.terminate();
         }
-        is_written = stopped_server::is_primary_shut_down(&context.server).await;
+        is_written = stopped_server::is_primary_shut_down(&member.server).await;
         tokio::time::sleep(LAST_FLUSH_TIMEOUT).await;
     }
 }
 
 /// Writes checkpoints and pauses archiving.
-async fn prepare_stop(context: &Context) -> anyhow::Result<Session> {
-    checkpoints::write_until_short(context).await?;
-    let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
-    Box::pin(logical_slots::prepare_stop(context, &session)).await;
-    let facts = context.server.facts.get();
+async fn prepare_stop(member: &Member) -> anyhow::Result<Session> {
+    checkpoints::write_until_short(member).await?;
+    let session = Session::open(&member.server.layout, SQL_TIMEOUT).await?;
+    Box::pin(logical_slots::prepare_stop(member, &session)).await;
+    let facts = member.server.facts.get();
     // Unknown names would be written as the placeholder, and then no commit could end.
     if facts.names != Names::Unknown || in_recovery(&session).await? {
-        let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
+        let settings = member.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
         if let Err(error) =
-            archiver::suspend(&context.server.layout, &session, &settings, ARCHIVER_TIMEOUT).await
+            archiver::suspend(&member.server.layout, &session, &settings, ARCHIVER_TIMEOUT).await
         {
             tracing::info!(
                 error = telemetry::report(&error),
@@ -211,7 +211,7 @@ fn can_acknowledge<'a>(names: &Names, senders: impl Iterator<Item = &'a Walsende
 /// Returns `None` on a standby. On a primary, looks up the walsenders and the checkpointer now, because a
 /// stopping server accepts no queries.
 async fn find_awaited_processes(
-    context: &Context,
+    member: &Member,
     session: &Session,
 ) -> anyhow::Result<Option<AwaitedProcesses>> {
     if in_recovery(session).await? {
@@ -219,7 +219,7 @@ async fn find_awaited_processes(
     }
     let written = flush_position(session).await?;
     let since = clock::now();
-    let consumers = logical_slots::consumer_pids(context, session).await?;
+    let consumers = logical_slots::consumer_pids(member, session).await?;
     // A streaming walsender may have no `sent` position. It is then neither stuck nor keeping up (P14).
     let is_stuck = |sender: &WalsenderRow| {
         sender.is_streaming()
@@ -235,14 +235,14 @@ async fn find_awaited_processes(
         senders = walsenders(session).await?;
     }
     let are_others_enough =
-        can_acknowledge(&context.server.facts.get().names, senders.iter().filter(|it| keeps_up(it)));
+        can_acknowledge(&member.server.facts.get().names, senders.iter().filter(|it| keeps_up(it)));
     let stream = |sender: &WalsenderRow| {
         let (stuck, can_take_over) =
             (is_stuck(sender) && are_others_enough, keeps_up(sender) && sender.member().is_some());
         Some(WalsenderProcess { process: ProcessHandle::open(sender.pid)?, stuck, can_take_over })
     };
     // A consumer may have connected during the wait.
-    let mut passive = logical_slots::consumer_pids(context, session).await?;
+    let mut passive = logical_slots::consumer_pids(member, session).await?;
     passive.extend(senders.iter().filter(|it| it.passive_member().is_some()).map(|it| it.pid));
     let streams = senders.iter().filter(|it| !passive.contains(&it.pid)).filter_map(stream).collect();
     let passive = passive.into_iter().filter_map(ProcessHandle::open).collect();
@@ -267,8 +267,8 @@ async fn end_passive_walsenders(awaited: Option<&AwaitedProcesses>) -> Infallibl
 ///
 /// Never resolves in asynchronous mode, because the kill would lose commits that no standby has received. In
 /// that mode, only `wait_for_stop_timeout` cuts the stop short.
-async fn end_early(context: &Context, awaited: Option<&AwaitedProcesses>) -> anyhow::Result<&'static str> {
-    let is_async = context.settings()?.durability.mode == DurabilityMode::Async;
+async fn end_early(member: &Member, awaited: Option<&AwaitedProcesses>) -> anyhow::Result<&'static str> {
+    let is_async = member.settings()?.durability.mode == DurabilityMode::Async;
     let Some(AwaitedProcesses { checkpointer, streams, .. }) =
         awaited.filter(|awaited| !awaited.streams.is_empty() && !is_async)
     else {
@@ -277,7 +277,7 @@ async fn end_early(context: &Context, awaited: Option<&AwaitedProcesses>) -> any
     let mut how = "the standbys have the last record";
     if tokio::time::timeout(SLOW_STOP_AFTER, wait_for_walsenders(streams)).await.is_err() {
         tokio::select! {
-            () = wait_for_shutdown_checkpoint(context) => {}
+            () = wait_for_shutdown_checkpoint(member) => {}
             () = end_stuck_walsenders(streams) => {}
         }
         if tokio::time::timeout(LAST_FLUSH_TIMEOUT, wait_for_walsenders(streams)).await.is_err() {
@@ -294,12 +294,11 @@ async fn end_early(context: &Context, awaited: Option<&AwaitedProcesses>) -> any
         None => false,
     };
     if !written {
-        wait_for_shutdown_checkpoint(context).await;
+        wait_for_shutdown_checkpoint(member).await;
     }
     // The driver's next decision needs the state of the stopped server. The server's files no longer change,
     // so read them while the processes are being killed.
-    let (killed, _) =
-        tokio::join!(context.server.postmaster.kill_all(), stopped_server::read(&context.server));
+    let (killed, _) = tokio::join!(member.server.postmaster.kill_all(), stopped_server::read(&member.server));
     killed?;
     Ok(how)
 }
@@ -323,22 +322,22 @@ async fn end_stuck_walsenders(streams: &[WalsenderProcess]) {
     }
 }
 
-async fn wait_for_shutdown_checkpoint(context: &Context) {
+async fn wait_for_shutdown_checkpoint(member: &Member) {
     let began = clock::now();
-    while !stopped_server::is_primary_shut_down(&context.server).await {
+    while !stopped_server::is_primary_shut_down(&member.server).await {
         tokio::time::sleep(poll_interval(clock::now().since(began), POLL_INTERVAL)).await;
     }
 }
 
 /// Resolves if the stop stalls before the shutdown checkpoint is durable, or takes too long afterwards.
-async fn wait_for_stop_timeout(context: &Context) {
+async fn wait_for_stop_timeout(member: &Member) {
     let written_late = async {
         tokio::time::sleep(STALL_TIMEOUT).await;
-        let late = !stopped_server::is_primary_shut_down(&context.server).await;
-        wait_for_shutdown_checkpoint(context).await;
+        let late = !stopped_server::is_primary_shut_down(&member.server).await;
+        wait_for_shutdown_checkpoint(member).await;
         late
     };
-    let sample = context.sample_server_work("writing the last checkpoint", STALL_TIMEOUT);
+    let sample = member.sample_server_work("writing the last checkpoint", STALL_TIMEOUT);
     if run_unless_stalled(written_late, sample).await == Ok(true) {
         tokio::time::sleep(STALL_TIMEOUT).await;
     }

@@ -20,20 +20,22 @@ use crate::acts::replication::{gate, seal};
 use crate::acts::stop;
 use crate::configuration::server_settings::ConfigInputs;
 use crate::databases::apply::{DatabasesContext, apply_databases};
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::server_facts::ReplayState;
+use crate::sites::{SiteContext, without_feed};
 use inspect::inspect_server;
 pub(crate) use tasks::{Upkeep, UpkeepTimes};
 
 /// Returns the most important due task. `is_rewind_source` means that peers may rewind to this primary.
 pub(crate) fn next_upkeep(
-    context: &Context,
+    member: &Member,
+    site: &SiteContext,
     view: &View,
     is_rewind_source: bool,
     times: &UpkeepTimes,
     now: Instant,
 ) -> Option<Upkeep> {
-    let first = urgent_upkeep(context, view, is_rewind_source, times, now);
+    let first = urgent_upkeep(member, site, view, is_rewind_source, times, now);
     let is_serving = match &view.postgres {
         Postgres::Primary(primary) => primary.gate == Gate::Open,
         Postgres::Standby(standby) if is_fed(view) => standby.answers,
@@ -41,29 +43,29 @@ pub(crate) fn next_upkeep(
         _ => false,
     };
     // An inspection compares the server with its configuration, so it waits until `Configure` has run.
-    let run = context.server.facts.get().run;
-    let given = context.parameters.get().given.is_some_and(|given| given.run == run);
+    let run = member.server.facts.get().run;
+    let given = member.parameters.get().given.is_some_and(|given| given.run == run);
     let due = is_serving && given && times.may_start(Upkeep::Inspect, run, now);
     let databases = || {
         let Postgres::Primary(primary) = &view.postgres else { return false };
         let serves = primary.gate == Gate::Open;
         let begun = times.last_start(Upkeep::Databases);
-        serves && context.databases.is_due(run, &databases_version(context), begun, now)
+        serves && member.databases.is_due(run, &databases_version(member), begun, now)
     };
     let access = || {
         let is_open = match &view.postgres {
             Postgres::Primary(primary) => primary.gate == Gate::Open,
             Postgres::Standby(standby) => {
-                standby.answers && !view.is_named_successor() && context.server.facts.get().gate == Gate::Open
+                standby.answers && !view.is_named_successor() && member.server.facts.get().gate == Gate::Open
             }
             _ => false,
         };
         // A standby site gets the roles of the other site's resources, and a shadow follows the password Secrets.
         let may_change = || {
-            !context.access.has_no_teams(run)
+            !member.access.has_no_teams(run)
                 || is_fed(view)
-                || crate::delayed::is_shadow(context)
-                || context.cluster_config.get().databases.is_some()
+                || member.is_shadow()
+                || member.cluster_config.get().databases.is_some()
         };
         is_open && times.may_start(Upkeep::Access, run, now) && may_change()
     };
@@ -74,8 +76,8 @@ pub(crate) fn next_upkeep(
     })
 }
 
-fn databases_version(context: &Context) -> String {
-    context.cluster_config.get().databases.unwrap_or_else(|| crate::databases::NO_LIST.to_owned())
+fn databases_version(member: &Member) -> String {
+    member.cluster_config.get().databases.unwrap_or_else(|| crate::databases::NO_LIST.to_owned())
 }
 
 /// Whether the agent puts WAL into `pg_wal`, so that the log keeps growing without an upstream.
@@ -84,18 +86,19 @@ fn is_fed(view: &View) -> bool {
 }
 
 fn urgent_upkeep(
-    context: &Context,
+    member: &Member,
+    site: &SiteContext,
     view: &View,
     is_rewind_source: bool,
     times: &UpkeepTimes,
     now: Instant,
 ) -> Option<Upkeep> {
-    let facts = context.server.facts.get();
-    let known = context.cluster_config.get();
+    let facts = member.server.facts.get();
+    let known = member.cluster_config.get();
     let wanted = known.settings.as_ref()?;
-    let state = context.parameters.get();
+    let state = member.parameters.get();
     let needs_reload = || {
-        context.input_sources().is_ok_and(|sources| {
+        member.input_sources().is_ok_and(|sources| {
             state.given != Some(ConfigInputs::wanted(&sources, state.newest(&wanted.postgres)))
         })
     };
@@ -116,9 +119,9 @@ fn urgent_upkeep(
             // upstream, or that there is none. A restarted agent learns the upstream only when the protocol
             // next orders the action `Follow`.
             let knows_upstream = is_fed || standby.upstream.is_some() || standby.end.is_some();
-            if facts.gate == Gate::Closed && !context.route_drain.keeps_gate_closed(now) {
+            if facts.gate == Gate::Closed && !member.route_drain.keeps_gate_closed(now) {
                 // The check of a new image fails on wrong parameters, which only `Configure` replaces.
-                let reloads_first = context.image_check.is_pending() && knows_upstream && needs_reload();
+                let reloads_first = member.image_check.is_pending() && knows_upstream && needs_reload();
                 return Some(if reloads_first { Upkeep::Configure } else { Upkeep::Readers });
             }
             knows_upstream
@@ -161,15 +164,15 @@ fn urgent_upkeep(
                 return Some(Upkeep::Restart);
             }
             let changed =
-                known.secrets().is_some_and(|secrets| !context.is_compared_with(facts.run, &secrets));
+                known.secrets().is_some_and(|secrets| !member.is_compared_with(facts.run, &secrets));
             slots.or((changed && may_start(Upkeep::Passwords)).then_some(Upkeep::Passwords))
         }
         // This restart waits for no peer, because the member shows frozen data and cannot be promoted.
         Postgres::Standby(_) if facts.is_below_floors => Some(Upkeep::Restart),
-        Postgres::Standby(_) if replays_alone && (restart_due || context.site.needs_restart(facts.run)) => {
+        Postgres::Standby(_) if replays_alone && (restart_due || site.needs_restart(facts.run)) => {
             Some(Upkeep::Restart)
         }
-        Postgres::Standby(_) if context.site.awaits_replay() && may_start(Upkeep::BlockedReplay) => {
+        Postgres::Standby(_) if site.awaits_replay() && may_start(Upkeep::BlockedReplay) => {
             Some(Upkeep::BlockedReplay)
         }
         Postgres::Standby(_) if facts.replay == ReplayState::Paused && may_start(Upkeep::PausedReplay) => {
@@ -177,7 +180,7 @@ fn urgent_upkeep(
         }
         Postgres::Standby(standby) if replays_alone => {
             let is_due =
-                passive_replay::must_unblock(context, view, standby) && may_start(Upkeep::BlockedReplay);
+                passive_replay::must_unblock(member, view, standby) && may_start(Upkeep::BlockedReplay);
             is_due.then_some(Upkeep::BlockedReplay).or(slots)
         }
         Postgres::Standby(standby) if standby.streaming => restart_due.then_some(Upkeep::Restart).or(slots),
@@ -185,42 +188,40 @@ fn urgent_upkeep(
     }
 }
 
-pub(crate) async fn run_upkeep(context: &Context, due: Upkeep) -> anyhow::Result<()> {
-    let _acting = context.begin_act();
+pub(crate) async fn run_upkeep(member: &Member, site: &SiteContext, due: Upkeep) -> anyhow::Result<()> {
+    let _acting = member.begin_act();
     match due {
-        Upkeep::EndOfLog => {
-            crate::sites::without_feed(context, Box::pin(seal::find_end_of_log(context))).await
-        }
-        Upkeep::Configure => configure::update_configuration(context).await,
+        Upkeep::EndOfLog => without_feed(site, Box::pin(seal::find_end_of_log(member))).await,
+        Upkeep::Configure => configure::update_configuration(member).await,
         Upkeep::Checkpoint => {
-            context.memory.first_checkpoint.start(&context.server.layout);
+            member.memory.first_checkpoint.start(&member.server.layout);
             Ok(())
         }
-        Upkeep::Passwords => passwords::apply_secrets(context).await,
+        Upkeep::Passwords => passwords::apply_secrets(member).await,
         // The next decision starts PostgreSQL again, in the role that the record assigns.
-        Upkeep::Restart => stop::stop_postgres(context, StopMode::Fast).await,
-        Upkeep::BlockedReplay => passive_replay::unblock(context).await,
-        Upkeep::PausedReplay => paused_replay::check_pause(context).await,
-        Upkeep::Slots => replication_slots::maintain(context).await,
-        Upkeep::Readers => gate::open_to_readers(context).await,
-        Upkeep::Succession => gate::close_for_switchover(context).await,
-        Upkeep::Access => access::update_access(context).await,
-        Upkeep::Inspect => inspect_server(context).await,
+        Upkeep::Restart => stop::stop_postgres(member, StopMode::Fast).await,
+        Upkeep::BlockedReplay => passive_replay::unblock(member, site).await,
+        Upkeep::PausedReplay => paused_replay::check_pause(member).await,
+        Upkeep::Slots => replication_slots::maintain(member).await,
+        Upkeep::Readers => gate::open_to_readers(member).await,
+        Upkeep::Succession => gate::close_for_switchover(member).await,
+        Upkeep::Access => access::update_access(member).await,
+        Upkeep::Inspect => inspect_server(member).await,
         Upkeep::Databases => {
-            let version = databases_version(context);
-            let settings = context.settings()?;
+            let version = databases_version(member);
+            let settings = member.settings()?;
             let databases = DatabasesContext {
-                databases: &context.databases,
+                databases: &member.databases,
                 extension_images_pending: settings.extension_images_pending,
                 is_paused: settings.paused,
-                layout: &context.server.layout,
-                calls: &context.calls,
-                namespace: &context.config.namespace,
-                cluster: &context.config.cluster,
+                layout: &member.server.layout,
+                calls: &member.calls,
+                namespace: &member.config.namespace,
+                cluster: &member.config.cluster,
                 cluster_identity: &settings.cluster.identity,
             };
-            let update_access = || access::update_access(context);
-            Box::pin(apply_databases(databases, context.server.facts.get().run, version, update_access)).await
+            let update_access = || access::update_access(member);
+            Box::pin(apply_databases(databases, member.server.facts.get().run, version, update_access)).await
         }
     }
 }

@@ -12,7 +12,7 @@ use postgres::verification::checks::CheckSession;
 use super::init_sql::wait_until_unwanted;
 use super::restore::is_same_restore;
 use crate::bootstrap::init_attempt::InitAttempt;
-use crate::member::context::Context;
+use crate::member::Member;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_mins(15);
@@ -20,7 +20,7 @@ const MAX_QUOTED_CHARS: usize = 200;
 
 /// Runs the checks in order. Aborts if another member has initialised the cluster or the spec asks for
 /// other data or checks.
-pub(super) async fn run_checks(context: &Context, attempt: &InitAttempt) -> anyhow::Result<()> {
+pub(super) async fn run_checks(member: &Member, attempt: &InitAttempt) -> anyhow::Result<()> {
     let checks = attempt.settings.restore.as_ref().map_or_default(|restore| &restore.checks[..]);
     if checks.is_empty() {
         return Ok(());
@@ -28,19 +28,19 @@ pub(super) async fn run_checks(context: &Context, attempt: &InitAttempt) -> anyh
     let before = &attempt.settings;
     let is_wanted = |now: &api::MemberSettings| is_same_restore(before, now) && before.init == now.init;
     tokio::select! {
-        done = run_all(context, attempt, checks) => done,
-        why = wait_until_unwanted(context, is_wanted) => bail!(why),
+        done = run_all(member, attempt, checks) => done,
+        why = wait_until_unwanted(member, is_wanted) => bail!(why),
     }
 }
 
-async fn run_all(context: &Context, attempt: &InitAttempt, checks: &[String]) -> anyhow::Result<()> {
+async fn run_all(member: &Member, attempt: &InitAttempt, checks: &[String]) -> anyhow::Result<()> {
     let init = &attempt.settings.init;
     let session =
-        CheckSession::open(&context.server.layout, &init.database, &init.owner, CONNECT_TIMEOUT).await;
+        CheckSession::open(&member.server.layout, &init.database, &init.owner, CONNECT_TIMEOUT).await;
     let mut session = session.context("the restored data cannot be checked")?;
     let process = session.process();
     for sql in checks {
-        let sample = context.sample_work("checking the restored data", STALL_TIMEOUT, move |postmaster| {
+        let sample = member.sample_work("checking the restored data", STALL_TIMEOUT, move |postmaster| {
             ProcessWork::of_session(postmaster, process)
         });
         let quoted: String = sql.chars().take(MAX_QUOTED_CHARS).collect();

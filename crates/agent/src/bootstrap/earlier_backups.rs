@@ -17,7 +17,7 @@ use super::init_sql::wait_until_unwanted;
 use crate::backups::reading::chain;
 use crate::backups::reading::directories::{Directory, Owner};
 use crate::backups::reading::survey::{self, Contents, Found, Survey};
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// After this time without an answer, the status names the repository. pgBackRest retries for minutes.
 const SILENCE_NOTICED_AFTER: Duration = Duration::from_secs(10);
@@ -34,17 +34,17 @@ pub(super) fn are_all_ignored(wanted: &MemberSettings) -> bool {
 
 /// Fails if the cluster has backups. Waits for every repository that it writes to. `plan` is what the cluster
 /// would do otherwise, such as `begin empty`.
-pub(super) async fn ensure_none(context: &Context, attempt: &InitAttempt, plan: &str) -> anyhow::Result<()> {
+pub(super) async fn ensure_none(member: &Member, attempt: &InitAttempt, plan: &str) -> anyhow::Result<()> {
     let wanted = &*attempt.settings;
     let Some(backup) = wanted.backup.as_ref().filter(|_| !are_all_ignored(wanted)) else { return Ok(()) };
     let mut survey = Survey::default();
     let written: Vec<_> = backup.repositories.iter().filter(|it| !it.read_only).collect();
     for repository in written {
         let contents = tokio::select! {
-            contents = Box::pin(await_contents(context, wanted, repository)) => Ok(contents),
-            why = wait_until_unwanted(context, |now| attempt.is_for(now)) => Err(anyhow::anyhow!(why)),
+            contents = Box::pin(await_contents(member, wanted, repository)) => Ok(contents),
+            why = wait_until_unwanted(member, |now| attempt.is_for(now)) => Err(anyhow::anyhow!(why)),
         };
-        context.act_progress.forget();
+        member.act_progress.forget();
         survey.answered.push(contents?);
     }
     ensure_ignored(wanted, survey.backed_up_by(owner_of(wanted)), &format!("the cluster would {plan}"))
@@ -53,20 +53,20 @@ pub(super) async fn ensure_none(context: &Context, attempt: &InitAttempt, plan: 
 /// Waits for the repository that a restore reads, if the cluster also writes to it. The restore needs that store
 /// anyway, so this delays no recovery from another one.
 pub(super) async fn await_source<'a>(
-    context: &Context,
+    member: &Member,
     wanted: &MemberSettings,
     repository: &'a Repository,
 ) -> anyhow::Result<Contents<'a>> {
     let contents = tokio::select! {
-        contents = Box::pin(await_contents(context, wanted, repository)) => Ok(contents),
-        why = wait_until_unwanted(context, |now| now.ignore_backups == wanted.ignore_backups) => Err(anyhow::anyhow!(why)),
+        contents = Box::pin(await_contents(member, wanted, repository)) => Ok(contents),
+        why = wait_until_unwanted(member, |now| now.ignore_backups == wanted.ignore_backups) => Err(anyhow::anyhow!(why)),
     };
-    context.act_progress.note("reading the repository", 0, None);
+    member.act_progress.note("reading the repository", 0, None);
     contents
 }
 
 async fn await_contents<'a>(
-    context: &Context,
+    member: &Member,
     wanted: &MemberSettings,
     repository: &'a Repository,
 ) -> Contents<'a> {
@@ -76,12 +76,12 @@ async fn await_contents<'a>(
              without knowing that, set the annotation {IGNORE_BACKUPS}={ALL_BACKUPS}): {cause}",
             repository.name
         );
-        context.act_progress.note_obstacle(why, TOLERATED_WAIT);
+        member.act_progress.note_obstacle(why, TOLERATED_WAIT);
     };
-    context.act_progress.note("looking for earlier backups", 0, None);
+    member.act_progress.note("looking for earlier backups", 0, None);
     let mut last_error: Option<String> = None;
     loop {
-        let mut read = Box::pin(survey::read_contents(&context.backups, repository, owner_of(wanted), None));
+        let mut read = Box::pin(survey::read_contents(&member.backups, repository, owner_of(wanted), None));
         let answer = if let Ok(answer) = tokio::time::timeout(SILENCE_NOTICED_AFTER, &mut read).await {
             answer
         } else {

@@ -21,10 +21,11 @@ use jiff::Timestamp;
 use postgres::files::binaries::Binaries;
 use tokio::time::Instant;
 
+use super::BootstrapContext;
 use super::init_sql::wait_until_unwanted;
 use super::{initialise, restore};
 use crate::acts::stop;
-use crate::member::context::Context;
+use crate::member::Member;
 use attempt::NamedObjects;
 use retries::Retries;
 
@@ -33,12 +34,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(3);
 
 /// Creates the data directory, and leaves PostgreSQL stopped. Tries until the import is no longer wanted.
 pub(super) async fn import(
-    context: &Context,
+    context: &BootstrapContext,
     wanted: &MemberSettings,
     import: &Import,
     binaries: &Binaries,
 ) -> anyhow::Result<()> {
-    let (status, mut terminating) = (&context.memory.import, context.server.postmaster.terminating());
+    let (status, mut terminating) = (&context.import, context.server.postmaster.terminating());
     let imported = tokio::select! {
         imported = Box::pin(import_in_turn(context, import, binaries)) => imported,
         why = wait_until_unwanted(context, |now| is_same_import(wanted, now)) => Err(anyhow!(why)),
@@ -62,22 +63,30 @@ fn is_same_import(before: &MemberSettings, now: &MemberSettings) -> bool {
         && restore::is_same_restore(before, now)
 }
 
-async fn import_in_turn(context: &Context, import: &Import, binaries: &Binaries) -> anyhow::Result<()> {
+async fn import_in_turn(
+    context: &BootstrapContext,
+    import: &Import,
+    binaries: &Binaries,
+) -> anyhow::Result<()> {
     loop {
         let mut status = turn::wait_for_turn(context).await;
         retries::count_crash(&mut status);
-        context.memory.import.send_replace(status);
+        context.import.send_replace(status);
         tokio::select! {
             imported = Box::pin(attempt_until_done(context, import, binaries)) => return imported,
             () = turn::report_until_lost(context) => tracing::warn!("another member has taken over the import"),
         }
-        context.memory.import.send_replace(ImportStatus::default());
+        context.import.send_replace(ImportStatus::default());
         discard_copy(context).await?;
     }
 }
 
-async fn attempt_until_done(context: &Context, import: &Import, binaries: &Binaries) -> anyhow::Result<()> {
-    let status = &context.memory.import;
+async fn attempt_until_done(
+    context: &BootstrapContext,
+    import: &Import,
+    binaries: &Binaries,
+) -> anyhow::Result<()> {
+    let status = &context.import;
     let (mut retries, mut known, mut expected_data) = (Retries::default(), None, None);
     loop {
         let settings = context.settings()?;
@@ -119,10 +128,10 @@ async fn attempt_until_done(context: &Context, import: &Import, binaries: &Binar
     Ok(())
 }
 
-async fn discard_copy(context: &Context) -> anyhow::Result<()> {
-    stop::stop_postgres(context, StopMode::Immediate).await?;
-    context.act_progress.forget();
-    initialise::remove_unrecorded_data(&context.server.layout).await
+async fn discard_copy(member: &Member) -> anyhow::Result<()> {
+    stop::stop_postgres(member, StopMode::Immediate).await?;
+    member.act_progress.forget();
+    initialise::remove_unrecorded_data(&member.server.layout).await
 }
 
 #[cfg(test)]

@@ -19,7 +19,7 @@ use tokio::sync::watch;
 
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::configuration::cluster_config::ClusterConfig;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::protocol_state::record::KnownRecord;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,18 +27,18 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(60);
 const STALL_TIMEOUT: Duration = Duration::from_mins(15);
 
 /// Reads the SQL files, and fails if any is missing or invalid. Call this before creating the data directory.
-pub(super) async fn read_files(context: &Context, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {
+pub(super) async fn read_files(member: &Member, files: &[SqlFile]) -> anyhow::Result<Vec<InitSql>> {
     let mut read = Vec::new();
     for (index, file) in files.iter().enumerate() {
         read.push(match (&file.config_map, &file.secret, &file.text) {
             (Some(at), None, None) => {
-                let map = context.calls.get::<ConfigMap>(&context.config.namespace, &at.name).await;
+                let map = member.calls.get::<ConfigMap>(&member.config.namespace, &at.name).await;
                 let map = map.with_context(|| format!("the ConfigMap {} cannot be read", at.name))?;
                 let text = map.map(|map| text_in_config_map(at, map));
                 SqlSource { kind: "ConfigMap", at }.parse(text, Contents::Public)?
             }
             (None, Some(at), None) => {
-                let secret = context.calls.get::<Secret>(&context.config.namespace, &at.name).await;
+                let secret = member.calls.get::<Secret>(&member.config.namespace, &at.name).await;
                 let secret = secret.with_context(|| format!("the Secret {} cannot be read", at.name))?;
                 let text = secret.map(|secret| text_at_key(at, secret.data.unwrap_or_default()));
                 SqlSource { kind: "Secret", at }.parse(text, Contents::Secret)?
@@ -59,7 +59,7 @@ fn parse_script(source: String, text: &str, contents: Contents) -> anyhow::Resul
 
 /// Runs the files in order. Aborts if another member has initialised the cluster or the spec has changed.
 pub(super) async fn run_files(
-    context: &Context,
+    member: &Member,
     attempt: &InitAttempt,
     files: &[InitSql],
     is_wanted: impl Fn(&api::MemberSettings) -> bool,
@@ -68,25 +68,25 @@ pub(super) async fn run_files(
         return Ok(());
     }
     // Prevent the SQL from creating tablespaces. Standbys lack the tablespace's directory and would crash.
-    tablespaces::refuse(&context.server.layout).await?;
+    tablespaces::refuse(&member.server.layout).await?;
     let database = &attempt.settings.init.database;
     let running = async {
         for file in files {
-            run_file(context, database, file).await?;
+            run_file(member, database, file).await?;
         }
         Ok(())
     };
     tokio::select! {
         done = running => done,
-        why = wait_until_unwanted(context, is_wanted) => bail!(why),
+        why = wait_until_unwanted(member, is_wanted) => bail!(why),
     }
 }
 
-async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::Result<()> {
-    let session = ScriptSession::open(&context.server.layout, database, CONNECT_TIMEOUT).await;
+async fn run_file(member: &Member, database: &str, file: &InitSql) -> anyhow::Result<()> {
+    let session = ScriptSession::open(&member.server.layout, database, CONNECT_TIMEOUT).await;
     let session = session.with_context(|| format!("cannot run {}", file.source))?;
     let process = session.process();
-    let sample = context.sample_work("running bootstrap.init.sql", STALL_TIMEOUT, move |postmaster| {
+    let sample = member.sample_work("running bootstrap.init.sql", STALL_TIMEOUT, move |postmaster| {
         ProcessWork::of_session(postmaster, process)
     });
     session.run(&file.script, sample).await.with_context(|| format!("correct {}", file.source))?;
@@ -96,10 +96,10 @@ async fn run_file(context: &Context, database: &str, file: &InitSql) -> anyhow::
 
 /// Resolves when another member has initialised the cluster, or when `is_wanted` is false for new settings.
 pub(super) async fn wait_until_unwanted(
-    context: &Context,
+    member: &Member,
     is_wanted: impl Fn(&api::MemberSettings) -> bool,
 ) -> &'static str {
-    let (mut record, mut files) = (context.record.subscribe(), context.cluster_config.subscribe());
+    let (mut record, mut files) = (member.record.subscribe(), member.cluster_config.subscribe());
     let is_initialised = |state: &KnownRecord| state.record().is_some_and(|record| record.phase.has_data());
     let has_changed =
         |known: &ClusterConfig| known.settings.as_ref().is_some_and(|settings| !is_wanted(settings));

@@ -15,11 +15,12 @@ use postgres::command::initdb::{Initdb, LocaleProvider};
 use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
 
+use super::BootstrapContext;
 use super::first_start::{self, NewData};
 use super::{earlier_backups, import, init_sql, restore};
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// initdb usually takes seconds, but may need minutes on a slow disk.
 const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
@@ -27,7 +28,7 @@ const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
 /// Creates the first data directory on an empty volume. Before writing any file, marks the directory as
 /// `Unrecorded` (not part of the cluster yet) in the promise. Adds the system identifier to the promise once
 /// PostgreSQL's first start has succeeded.
-pub(crate) async fn initialise(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn initialise(context: &BootstrapContext) -> anyhow::Result<()> {
     let record = context.record.read_now().await.context("the record cannot be read")?;
     ensure!(!record.phase.has_data(), "the cluster has been initialised already");
     ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
@@ -54,26 +55,26 @@ pub(crate) async fn initialise(context: &Context) -> anyhow::Result<()> {
     };
     let sql = init_sql::read_files(context, files).await?;
     let attempt = InitAttempt { settings, sql, hba_secret: context.cluster_config.get().hba_secret };
-    if let Some(why) = context.memory.failed_attempt.recent_error(&attempt, clock::now()) {
+    if let Some(why) = context.failed_attempt.recent_error(&attempt, clock::now()) {
         bail!(why);
     }
     context.promise.update(|promise| promise.bootstrap = Bootstrap::Unrecorded).await?;
     match Box::pin(create_data_directory(context, &attempt, &binaries)).await {
         Ok(identifier) => {
-            context.memory.failed_attempt.forget();
+            context.failed_attempt.forget();
             context.promise.update(move |promise| promise.system_identifier = Some(identifier)).await?;
             Ok(())
         }
         Err(error) => {
-            context.memory.failed_attempt.note(attempt, &error, clock::now());
+            context.failed_attempt.note(attempt, &error, clock::now());
             Err(error)
         }
     }
 }
 
 /// Fails if a Secret that is needed for PostgreSQL's first start is missing.
-fn ensure_secrets(context: &Context) -> anyhow::Result<()> {
-    let (known, cluster) = (context.cluster_config.get(), &context.config.cluster);
+fn ensure_secrets(member: &Member) -> anyhow::Result<()> {
+    let (known, cluster) = (member.cluster_config.get(), &member.config.cluster);
     let secrets = [
         (known.server_ready, names::server_secret(cluster)),
         (known.superuser.is_some(), names::superuser_secret(cluster)),
@@ -87,7 +88,7 @@ fn ensure_secrets(context: &Context) -> anyhow::Result<()> {
 
 /// Runs initdb, restores or imports, and starts the server for the first time. Returns the system identifier.
 async fn create_data_directory(
-    context: &Context,
+    context: &BootstrapContext,
     attempt: &InitAttempt,
     binaries: &Binaries,
 ) -> anyhow::Result<u64> {
@@ -120,29 +121,29 @@ async fn create_data_directory(
 }
 
 async fn create_empty(
-    context: &Context,
+    member: &Member,
     attempt: &InitAttempt,
     sql: &[InitSql],
     binaries: &Binaries,
 ) -> anyhow::Result<()> {
-    Box::pin(earlier_backups::ensure_none(context, attempt, "begin empty")).await?;
-    run_initdb(context, &attempt.settings.init, binaries).await?;
-    first_start::first_start(context, binaries, attempt, NewData::Empty(sql)).await
+    Box::pin(earlier_backups::ensure_none(member, attempt, "begin empty")).await?;
+    run_initdb(member, &attempt.settings.init, binaries).await?;
+    first_start::first_start(member, binaries, attempt, NewData::Empty(sql)).await
 }
 
 /// Returns false if the restore is optional and the cluster has no backup.
 async fn try_restore(
-    context: &Context,
+    member: &Member,
     attempt: &InitAttempt,
     from: &Restore,
     binaries: &Binaries,
 ) -> anyhow::Result<bool> {
     let settings = &attempt.settings;
-    let Some(restored) = Box::pin(restore::restore(context, settings, from, binaries)).await? else {
+    let Some(restored) = Box::pin(restore::restore(member, settings, from, binaries)).await? else {
         return Ok(false);
     };
-    first_start::first_start(context, binaries, attempt, NewData::Restored).await?;
-    restore::report_end(&context.calls, &settings.cluster, restored).await?;
+    first_start::first_start(member, binaries, attempt, NewData::Restored).await?;
+    restore::report_end(&member.calls, &settings.cluster, restored).await?;
     Ok(true)
 }
 
@@ -153,7 +154,7 @@ pub(super) async fn remove_unrecorded_data(layout: &Layout) -> anyhow::Result<()
     Ok(())
 }
 
-pub(super) async fn run_initdb(context: &Context, init: &Init, binaries: &Binaries) -> anyhow::Result<()> {
+pub(super) async fn run_initdb(member: &Member, init: &Init, binaries: &Binaries) -> anyhow::Result<()> {
     let initdb = Initdb {
         encoding: init.encoding.clone(),
         locale: init.locale.clone(),
@@ -161,7 +162,7 @@ pub(super) async fn run_initdb(context: &Context, init: &Init, binaries: &Binari
         data_checksums: init.data_checksums,
         wal_segment_mib: Some(u16::try_from(init.wal_segment_size.as_bytes() >> 20)?),
     };
-    initdb.run(binaries, &context.server.layout, INITDB_TIMEOUT).await.context("correct spec.bootstrap.init")
+    initdb.run(binaries, &member.server.layout, INITDB_TIMEOUT).await.context("correct spec.bootstrap.init")
 }
 
 fn locale_provider(init: &Init) -> LocaleProvider {
@@ -173,21 +174,21 @@ fn locale_provider(init: &Init) -> LocaleProvider {
 }
 
 /// Removes the data directory that this member created, because another member initialised the cluster first.
-pub(crate) async fn wipe_unrecorded(context: &Context) -> anyhow::Result<()> {
-    ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    let record = context.record.read_now().await.context("the record cannot be read")?;
-    let promise = context.promise.get();
+pub(crate) async fn wipe_unrecorded(member: &Member) -> anyhow::Result<()> {
+    ensure!(member.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
+    let record = member.record.read_now().await.context("the record cannot be read")?;
+    let promise = member.promise.get();
     ensure!(promise.bootstrap == Bootstrap::Unrecorded, "this volume may hold a recorded copy");
     ensure!(record.phase.has_data(), "no other member has initialised the cluster");
-    ensure!(!record.names(&context.member()), "the record names this member");
-    let settings = context.settings()?;
+    ensure!(!record.names(&member.id()), "the record names this member");
+    let settings = member.settings()?;
     let is_same = record.system_identifier.is_some() && record.system_identifier == promise.system_identifier;
     ensure!(
-        !is_same || is_spare_copy(&record, &context.member(), &settings),
+        !is_same || is_spare_copy(&record, &member.id(), &settings),
         "the record has the same system identifier as this directory"
     );
-    remove_unrecorded_data(&context.server.layout).await?;
-    context
+    remove_unrecorded_data(&member.server.layout).await?;
+    member
         .promise
         .update(|promise| {
             promise.bootstrap = Bootstrap::Empty;

@@ -6,7 +6,7 @@ use anyhow::bail;
 use ha::{Condition, MemberName};
 
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::peers::Channel;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -14,21 +14,21 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Waits while a member with a lower ordinal restores. Only one member restores; the others clone its data.
-pub(super) async fn wait_for_lower_ordinals(context: &Context) -> anyhow::Result<()> {
+pub(super) async fn wait_for_lower_ordinals(member: &Member) -> anyhow::Result<()> {
     loop {
-        if context.record.get().record().is_some_and(|record| record.phase.has_data()) {
+        if member.record.get().record().is_some_and(|record| record.phase.has_data()) {
             bail!("another member was faster");
         }
-        if !is_lower_ordinal_initialising(context) {
+        if !is_lower_ordinal_initialising(member) {
             return Ok(());
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-pub(super) fn is_lower_ordinal_initialising(context: &Context) -> bool {
-    let me = context.config.member();
-    initialising(&context.channel).any(|name| (name.ordinal(), &name) < (me.ordinal(), &me))
+pub(super) fn is_lower_ordinal_initialising(member: &Member) -> bool {
+    let me = member.config.member();
+    initialising(&member.channel).any(|name| (name.ordinal(), &name) < (me.ordinal(), &me))
 }
 
 pub(super) fn initialising(channel: &Channel) -> impl Iterator<Item = MemberName> {

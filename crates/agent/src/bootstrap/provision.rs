@@ -18,7 +18,7 @@ use postgres::failover::promote::flush_position;
 
 use crate::acts::upkeep::passwords::apply_secrets;
 use crate::configuration::cluster_config::PasswordSecrets;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -27,10 +27,10 @@ const PASSWORD_RETRIES: usize = 4;
 
 /// Whether the application's role and database exist, or existed until a user dropped them. The role's
 /// password need not be current, because a changed password is applied after the gate has opened.
-pub(crate) async fn is_provisioned(context: &Context, session: &Session) -> anyhow::Result<bool> {
+pub(crate) async fn is_provisioned(member: &Member, session: &Session) -> anyhow::Result<bool> {
     const BOTH_EXIST: &str = "SELECT EXISTS (SELECT FROM pg_roles WHERE rolname = $1::text::name)
                         AND EXISTS (SELECT FROM pg_database WHERE datname = $2::text::name)";
-    let init = &context.settings()?.init;
+    let init = &member.settings()?.init;
     let exist: bool = session
         .value("look for the application's database", BOTH_EXIST, &[&init.owner, &init.database])
         .await?;
@@ -38,16 +38,16 @@ pub(crate) async fn is_provisioned(context: &Context, session: &Session) -> anyh
 }
 
 /// Does not recreate an application role or database that a user has dropped.
-pub(crate) async fn provision(context: &Context) -> anyhow::Result<()> {
-    let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
+pub(crate) async fn provision(member: &Member) -> anyhow::Result<()> {
+    let session = Session::open(&member.server.layout, SQL_TIMEOUT).await?;
     ensure_member_group(&session).await?;
     // Set no passwords in a cluster that is already provisioned. Setting them would delay the clients that
     // wait for the gate, and a preloaded library may refuse the statements.
-    if !is_provisioned(context, &session).await? {
-        set_up_accounts(context, &session).await?;
+    if !is_provisioned(member, &session).await? {
+        set_up_accounts(member, &session).await?;
     }
     let flushed = flush_position(&session).await?;
-    context.server.facts.update(|facts| {
+    member.server.facts.update(|facts| {
         facts.provisioned = true;
         if facts.gate == Gate::Closed {
             facts.first_record = facts.first_record.map(|first| first.max(flushed));
@@ -57,36 +57,36 @@ pub(crate) async fn provision(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Sets the first passwords after an import, whose role and database make the cluster look provisioned.
-pub(super) async fn adopt_imported_application(context: &Context) -> anyhow::Result<()> {
-    set_up_accounts(context, &Session::open(&context.server.layout, SQL_TIMEOUT).await?).await
+pub(super) async fn adopt_imported_application(member: &Member) -> anyhow::Result<()> {
+    set_up_accounts(member, &Session::open(&member.server.layout, SQL_TIMEOUT).await?).await
 }
 
 /// Keeps the original's passwords out of restored data: closes the roles of resources, and gives the superuser and
 /// the application's role the passwords of this cluster's Secrets.
-pub(super) async fn shut_out_original_logins(context: &Context) -> anyhow::Result<()> {
-    let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
-    let settings = context.settings()?;
+pub(super) async fn shut_out_original_logins(member: &Member) -> anyhow::Result<()> {
+    let session = Session::open(&member.server.layout, SQL_TIMEOUT).await?;
+    let settings = member.settings()?;
     close_restored_roles(&session, &settings.init.owner)
         .await
         .context("the restored roles cannot be closed")?;
     // A failed request to the API server or a slow statement must not leave the original's passwords in force.
     for _ in 0..PASSWORD_RETRIES {
-        if Box::pin(apply_secrets(context)).await.is_ok() {
+        if Box::pin(apply_secrets(member)).await.is_ok() {
             return Ok(());
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
     // A preloaded library that refuses the statements must not prevent the restore.
-    if let Err(error) = apply_secrets(context).await {
+    if let Err(error) = apply_secrets(member).await {
         tracing::warn!(error = format!("{error:#}"), "the passwords are applied after clients are admitted");
     }
     Ok(())
 }
 
-async fn set_up_accounts(context: &Context, session: &Session) -> anyhow::Result<()> {
+async fn set_up_accounts(member: &Member, session: &Session) -> anyhow::Result<()> {
     let PasswordSecrets { superuser, app } =
-        context.cluster_config.get().secrets().context("the Secrets with the passwords were not read yet")?;
-    let init = &context.settings()?.init;
+        member.cluster_config.get().secrets().context("the Secrets with the passwords were not read yet")?;
+    let init = &member.settings()?.init;
     if !StoredPassword::read(session, Account::Superuser).await?.was_applied() {
         apply(session, Account::Superuser, &superuser.password).await?;
     }

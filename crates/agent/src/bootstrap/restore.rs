@@ -39,7 +39,7 @@ use crate::backups::directory_name;
 use crate::backups::reading::backup_files::BackupCopy;
 use crate::backups::reading::lineage::end_of;
 use crate::backups::reading::source::{self, Retries, Source};
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::routes::apply_status;
 pub(super) use fit::ensure_fits;
 use kept_work::Replayed;
@@ -57,34 +57,34 @@ const CORRECT_SOURCE: &str = "correct spec.bootstrap.restore or spec.backup";
 /// Creates the data directory, and leaves PostgreSQL stopped. Gives up as soon as the spec asks for other
 /// data. Returns `None`, and creates nothing, if the restore is optional and the cluster has no backup.
 pub(super) async fn restore(
-    context: &Context,
+    member: &Member,
     wanted: &MemberSettings,
     restore: &Restore,
     binaries: &Binaries,
 ) -> anyhow::Result<Option<Restored>> {
     let restored = tokio::select! {
-        restored = Box::pin(restore_and_verify(context, wanted, restore, binaries)) => restored,
-        why = wait_until_unwanted(context, |now| is_same_restore(wanted, now)) => Err(anyhow::anyhow!(why)),
+        restored = Box::pin(restore_and_verify(member, wanted, restore, binaries)) => restored,
+        why = wait_until_unwanted(member, |now| is_same_restore(wanted, now)) => Err(anyhow::anyhow!(why)),
     };
     if restored.is_err() {
-        context.server.postmaster.kill_all().await?;
-        context.server.facts.reset();
+        member.server.postmaster.kill_all().await?;
+        member.server.facts.reset();
     }
     // After an error the user may be waiting for newer WAL, so only a restart resumes at the verification.
-    kept_work::note_file(&context.server.layout).delete().await?;
+    kept_work::note_file(&member.server.layout).delete().await?;
     restored
 }
 
 /// Whether an optional restore finds a backup. Unlike [`restore`], this waits for no other member.
 pub(super) async fn finds_backup(
-    context: &Context,
+    member: &Member,
     wanted: &MemberSettings,
     restore: &Restore,
 ) -> anyhow::Result<bool> {
-    context.act_progress.note("reading the repository", 0, None);
+    member.act_progress.note("reading the repository", 0, None);
     tokio::select! {
-        selected = Box::pin(selection::select(context, wanted, restore)) => Ok(selected.context(CORRECT_SOURCE)?.is_some()),
-        why = wait_until_unwanted(context, |now| is_same_restore(wanted, now)) => Err(anyhow::anyhow!(why)),
+        selected = Box::pin(selection::select(member, wanted, restore)) => Ok(selected.context(CORRECT_SOURCE)?.is_some()),
+        why = wait_until_unwanted(member, |now| is_same_restore(wanted, now)) => Err(anyhow::anyhow!(why)),
     }
 }
 
@@ -102,53 +102,53 @@ fn choice_of_data(settings: &MemberSettings) -> serde_json::Value {
 }
 
 async fn restore_and_verify(
-    context: &Context,
+    member: &Member,
     wanted: &MemberSettings,
     restore: &Restore,
     binaries: &Binaries,
 ) -> anyhow::Result<Option<Restored>> {
-    let note = kept_work::note_file(&context.server.layout);
+    let note = kept_work::note_file(&member.server.layout);
     let replayed = if let Some(replayed) = note.read().await? {
         tracing::info!("the restore goes on with its verification");
-        Box::pin(recovery::start_again(context, binaries)).await?;
+        Box::pin(recovery::start_again(member, binaries)).await?;
         replayed
     } else {
-        let Some(replayed) = Box::pin(copy_and_replay(context, wanted, restore, binaries)).await? else {
+        let Some(replayed) = Box::pin(copy_and_replay(member, wanted, restore, binaries)).await? else {
             return Ok(None);
         };
         note.write(replayed.clone()).await?;
         replayed
     };
     let Replayed { mut restored, from, .. } = replayed;
-    restored.collation_change = Box::pin(verification::rebuild_for_collations(context)).await?;
-    Box::pin(verification::verify_and_stop(context, binaries)).await?;
-    directory_name::note_source(&context.server.layout.data(), &wanted.cluster.identity, from).await?;
+    restored.collation_change = Box::pin(verification::rebuild_for_collations(member)).await?;
+    Box::pin(verification::verify_and_stop(member, binaries)).await?;
+    directory_name::note_source(&member.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = ?restored.lsn, end = ?restored.end, "restored");
     Ok(Some(restored))
 }
 
 /// Leaves PostgreSQL running.
 async fn copy_and_replay(
-    context: &Context,
+    member: &Member,
     wanted: &MemberSettings,
     restore: &Restore,
     binaries: &Binaries,
 ) -> anyhow::Result<Option<Replayed>> {
-    wait_for_lower_ordinals(context).await?;
-    context.act_progress.note("reading the repository", 0, None);
-    let selected = Box::pin(selection::select(context, wanted, restore)).await.context(CORRECT_SOURCE)?;
+    wait_for_lower_ordinals(member).await?;
+    member.act_progress.note("reading the repository", 0, None);
+    let selected = Box::pin(selection::select(member, wanted, restore)).await.context(CORRECT_SOURCE)?;
     let Some(selected) = selected else { return Ok(None) };
-    let source = Box::pin(open_source(context, selected.repository, restore, &selected.uid))
+    let source = Box::pin(open_source(member, selected.repository, restore, &selected.uid))
         .await
         .context(CORRECT_SOURCE)?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
     // Report a mistake in the target before waiting for the original.
     let size = Box::pin(fit::check_source(&source, &info, restore, binaries.major())).await?.backup.info.size;
-    let _expected = room::wait_for_room(&context.server, &context.act_progress, size).await?;
-    let original = original::await_report(context, restore, &source.repository).await?;
+    let _expected = room::wait_for_room(&member.server, &member.act_progress, size).await?;
+    let original = original::await_report(member, restore, &source.repository).await?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
 
-    let (plan, end) = replay(context, binaries, &source, info.clone(), restore, original.position()).await?;
+    let (plan, end) = replay(member, binaries, &source, info.clone(), restore, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
     let doubtful = selected.doubtful.filter(|_| !end::is_confirmed(&restored, &original));
     restored.doubtful_repository = selected.unchecked.or(doubtful);
@@ -157,35 +157,29 @@ async fn copy_and_replay(
     // A user who names a timeline has chosen among them.
     if plan.target.timeline.is_none() {
         restored.later_timeline = Box::pin(timelines::find_later(&source, &info, &end)).await?;
-        restored.abandoned_timelines = Box::pin(timelines::find_abandoned(
-            &context.server.layout,
-            binaries,
-            &source,
-            &info,
-            &plan,
-            &end,
-        ))
-        .await?;
+        restored.abandoned_timelines =
+            Box::pin(timelines::find_abandoned(&member.server.layout, binaries, &source, &info, &plan, &end))
+                .await?;
     }
-    if let Some(before) = dropped_database::find_position(context, binaries, &source, &plan, &end).await? {
+    if let Some(before) = dropped_database::find_position(member, binaries, &source, &plan, &end).await? {
         tracing::info!(%before, "the recovery ended within DROP DATABASE, so it is repeated up to that");
-        stop::stop_postgres(context, StopMode::Fast).await?;
+        stop::stop_postgres(member, StopMode::Fast).await?;
         let lsn = Some(before.to_string());
         let timeline = Some(plan.timeline);
         let target = Some(RestoreTarget { lsn, timeline, exclusive: true, ..RestoreTarget::default() });
         let again = Restore { target, ..restore.clone() };
-        let (plan, earlier) = replay(context, binaries, &source, info.clone(), &again, None).await?;
+        let (plan, earlier) = replay(member, binaries, &source, info.clone(), &again, None).await?;
         // No commit lies between the two ends, so only the position differs.
         restored.lsn = end::judge(&plan, &info, &earlier, &OriginalReport::Nothing)?.lsn;
     }
     let unusable =
-        list_invalid(&*context.server.session().await?).await?.into_iter().map(|database| database.name);
+        list_invalid(&*member.server.session().await?).await?.into_iter().map(|database| database.name);
     restored.unusable_databases = unusable.take(Restored::MAX_UNUSABLE_DATABASES).collect();
-    ensure_fits(&*context.server.session().await?, &*context.settings()?).await?;
-    restored.missing_modules = Box::pin(fit::find_missing_modules(&context.server.layout, restore)).await?;
+    ensure_fits(&*member.server.session().await?, &*member.settings()?).await?;
+    restored.missing_modules = Box::pin(fit::find_missing_modules(&member.server.layout, restore)).await?;
     if !Box::pin(successor::is_successor(wanted, restore, selected.repository, &source)).await {
         // The original may exist, so its jobs would run twice, also against other servers.
-        restored.deactivated_cron_jobs = Box::pin(cron_jobs::deactivate_all(&context.server.layout)).await?;
+        restored.deactivated_cron_jobs = Box::pin(cron_jobs::deactivate_all(&member.server.layout)).await?;
         restored.deactivated_cron_jobs.truncate(Restored::MAX_DEACTIVATED_CRON_JOBS);
     }
     let from = RestoredFrom {
@@ -203,14 +197,14 @@ async fn copy_and_replay(
 
 /// Opens the directory, and those from before takeovers if it has no backup for this restore.
 async fn open_source<'a>(
-    context: &'a Context,
+    member: &'a Member,
     repository: &'a api::Repository,
     restore: &Restore,
     directory: &str,
 ) -> anyhow::Result<Source<'a>> {
     let as_of = restore.repository_as_of.as_ref().map(|time| time.0);
     let mut source =
-        Source::open(&context.backups, &context.act_progress, repository, directory, as_of).await?;
+        Source::open(&member.backups, &member.act_progress, repository, directory, as_of).await?;
     // Without an archive there is no history to follow, so earlier backups would not help.
     let suffices = |info: &Info| {
         info.last_segment().is_none() || RestorePlan::new(info, restore, Timestamp::now()).is_ok()
@@ -221,26 +215,26 @@ async fn open_source<'a>(
 
 /// Copies a backup and replays the archive on it. Leaves PostgreSQL running.
 async fn replay(
-    context: &Context,
+    member: &Member,
     binaries: &Binaries,
     source: &Source<'_>,
     info: Info,
     restore: &Restore,
     original: Option<&OriginalPosition>,
 ) -> anyhow::Result<(RestorePlan, ReplayEnd)> {
-    let fresh = context.server.layout.unfinished_data();
-    let data = context.server.layout.data();
-    kept_work::reuse_files(&context.server.layout).await?;
-    let plan = Box::pin(copy_backup(context, source, info, restore)).await.context(CORRECT_SOURCE)?;
+    let fresh = member.server.layout.unfinished_data();
+    let data = member.server.layout.data();
+    kept_work::reuse_files(&member.server.layout).await?;
+    let plan = Box::pin(copy_backup(member, source, info, restore)).await.context(CORRECT_SOURCE)?;
     off_thread::rename(fresh, data).await?;
-    let end = Box::pin(recovery::recover(context, binaries, source, &plan, original)).await;
+    let end = Box::pin(recovery::recover(member, binaries, source, &plan, original)).await;
     Ok((plan, end.context(CORRECT_SOURCE)?))
 }
 
 /// Copies the backup that `RestorePlan` chooses. If the target timeline does not descend from a backup (B7),
 /// this function tries another one, unless the spec names it.
 async fn copy_backup(
-    context: &Context,
+    member: &Member,
     source: &Source<'_>,
     mut info: Info,
     restore: &Restore,
@@ -259,8 +253,8 @@ async fn copy_backup(
         }
     };
     tracing::info!(backup = plan.backup.label, timeline = plan.timeline, "restoring");
-    let fresh = context.server.layout.unfinished_data();
-    let copy = BackupCopy::begin(fresh, &plan.backup, "copying the backup", &context.act_progress).await?;
+    let fresh = member.server.layout.unfinished_data();
+    let copy = BackupCopy::begin(fresh, &plan.backup, "copying the backup", &member.act_progress).await?;
     // pgBackRest looks for the timeline's history beside the backup, and an earlier directory lacks that.
     let own_timeline = end_of(&plan.backup)?.timeline;
     let (directory, timeline) = match source.earlier_with(own_timeline) {
@@ -269,10 +263,10 @@ async fn copy_backup(
     };
     let mut retries = Retries::default();
     loop {
-        let processes = verification::chosen_processes(context);
+        let processes = verification::chosen_processes(member);
         let copied = tokio::select! {
             copied = copy.run(directory, timeline, processes) => copied,
-            () = verification::wait_for_spec(context, |now| now.processes != processes) => continue,
+            () = verification::wait_for_spec(member, |now| now.processes != processes) => continue,
             never = source.explain_stalls() => match never {},
         };
         let Err(error) = copied else { return Ok(plan) };

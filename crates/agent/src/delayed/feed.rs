@@ -10,11 +10,12 @@ use postgres::replication::spool::replay::{self, ReplayProgress};
 use postgres::replication::spool::search::{Rest, Search};
 use postgres::replication::spool::{Spool, SpoolError};
 
+use super::ShadowContext;
 use super::receiver::STREAMS_AFTER;
 use super::schedule::Schedule;
 use super::{OpenSpool, has_usable_copy};
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 
 const OBSERVE_INTERVAL: Duration = Duration::from_secs(1);
 const RELEASE_INTERVAL: Duration = Duration::from_secs(5);
@@ -35,7 +36,7 @@ struct Feeder {
     woken_at: Option<Instant>,
 }
 
-pub(super) async fn feed_repeatedly(context: Arc<Context>) {
+pub(super) async fn feed_repeatedly(context: Arc<ShadowContext>) {
     let mut feeder = Feeder::default();
     loop {
         feeder.observe_replay(&context).await;
@@ -63,7 +64,7 @@ impl Feeder {
     /// Returns what follows the release point, if the spool was searched.
     async fn feed(
         &mut self,
-        context: &Context,
+        context: &ShadowContext,
         open: &mut Option<OpenSpool>,
     ) -> anyhow::Result<Option<Rest>> {
         if !has_usable_copy(context) || !context.server.layout.finds_data().await {
@@ -107,7 +108,7 @@ impl Feeder {
         Ok(rest)
     }
 
-    async fn observe_replay(&mut self, context: &Context) {
+    async fn observe_replay(&mut self, context: &ShadowContext) {
         let runs = context.server.postmaster.current_state().pid().is_some();
         let progress = if runs { self.ask_server(context).await } else { None };
         let (now, mut state) = (clock::now(), context.shadow.state());
@@ -130,10 +131,10 @@ impl Feeder {
     }
 
     /// `None` if the server does not answer, which the member's readiness reports.
-    async fn ask_server(&mut self, context: &Context) -> Option<ReplayProgress> {
+    async fn ask_server(&mut self, member: &Member) -> Option<ReplayProgress> {
         let session = match self.session.take() {
             Some(session) => session,
-            None => Session::open(&context.server.layout, SQL_TIMEOUT).await.ok()?,
+            None => Session::open(&member.server.layout, SQL_TIMEOUT).await.ok()?,
         };
         let progress = replay::progress(&session).await.ok()?;
         self.session = Some(session);
@@ -141,10 +142,10 @@ impl Feeder {
     }
 }
 
-async fn open_spool(context: &Context) -> anyhow::Result<OpenSpool> {
-    let binaries = context.server.binaries()?;
-    let control = context.server.read_control_file(&binaries).await?;
-    let files = Spool::open(&binaries, &context.server.layout, &control).await.map_err(explain)?;
+async fn open_spool(member: &Member) -> anyhow::Result<OpenSpool> {
+    let binaries = member.server.binaries()?;
+    let control = member.server.read_control_file(&binaries).await?;
+    let files = Spool::open(&binaries, &member.server.layout, &control).await.map_err(explain)?;
     Ok(OpenSpool { files, search: Search::default() })
 }
 
@@ -157,7 +158,7 @@ fn explain(error: SpoolError) -> anyhow::Error {
 
 /// Runs one step of the search, and releases what it finds. `None` if that is no longer allowed by then.
 async fn release(
-    context: &Context,
+    context: &ShadowContext,
     open: &mut OpenSpool,
     schedule: Schedule,
     target: Timestamp,
@@ -182,9 +183,9 @@ async fn release(
 }
 
 /// The leader's flush position, and a time by which all earlier commits were before that position.
-fn leader_position(context: &Context) -> Option<(Position, Timestamp)> {
-    let record = context.protocol.last_known_record()?;
-    let peer = context.channel.heard().remove(&record.leader?.name)?;
+fn leader_position(member: &Member) -> Option<(Position, Timestamp)> {
+    let record = member.protocol.last_known_record()?;
+    let peer = member.channel.heard().remove(&record.leader?.name)?;
     let said = Some(&peer.announcement).filter(|said| said.leads == Some(record.epoch))?;
     let age = clock::now().since(peer.heard_at) + ANNOUNCEMENT_MARGIN;
     Some((Position { timeline: said.timeline?, lsn: said.flushed? }, Timestamp::now().checked_sub(age).ok()?))

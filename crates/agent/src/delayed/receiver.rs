@@ -14,8 +14,8 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
 use super::Shadow;
+use super::ShadowContext;
 use crate::clock;
-use crate::member::context::Context;
 
 const VOLUME_INTERVAL: Duration = Duration::from_millis(500);
 /// `pg_receivewal` ends if it cannot connect within 5 s. So one that has run for this long streams.
@@ -27,7 +27,7 @@ pub(super) struct RunningReceiver {
     task: JoinHandle<()>,
 }
 
-pub(super) async fn start(context: &Context, spool: &mut Spool, from: &Upstream) -> anyhow::Result<()> {
+pub(super) async fn start(context: &ShadowContext, spool: &mut Spool, from: &Upstream) -> anyhow::Result<()> {
     let mut running = context.shadow.receiver.lock().await;
     let (binaries, upstream) = (context.server.binaries()?, context.upstream(from)?);
     let mut receiver =
@@ -63,7 +63,7 @@ pub(super) async fn stop(shadow: &Shadow) {
     *running = None;
 }
 
-pub(super) async fn watch_volume(context: Arc<Context>) {
+pub(super) async fn watch_volume(context: Arc<ShadowContext>) {
     loop {
         // The volume monitor reports a measurement that fails.
         if let Ok(space) = VolumeSpace::measure(&context.server.layout).await {

@@ -6,11 +6,11 @@ use ha::{Decision, Instant, Lsn, Postgres, Reason, View};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
+use super::ShadowContext;
+use super::ShadowState;
 use super::feed::STUCK_AFTER;
 use super::receiver::STREAMS_AFTER;
 use super::schedule::Schedule;
-use super::{ShadowState, is_shadow};
-use crate::member::context::Context;
 use crate::reporting::member_problem::Problem;
 
 #[derive(Debug)]
@@ -27,12 +27,12 @@ pub(crate) struct ShadowReport {
 
 /// `None` for other members than shadows.
 pub(crate) fn describe(
-    context: &Context,
+    context: &ShadowContext,
     view: &View,
     decision: &Decision,
     now: Instant,
 ) -> Option<ShadowReport> {
-    if !is_shadow(context) {
+    if !context.is_shadow() {
         return None;
     }
     let (schedule, state) = (Schedule::current(context), context.shadow.state().clone());

@@ -4,7 +4,7 @@ use api::MemberSettings;
 use api::settings::Replay;
 use jiff::{SignedDuration, Timestamp};
 
-use crate::member::context::Context;
+use super::ShadowContext;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Schedule {
@@ -14,7 +14,7 @@ pub(super) enum Schedule {
 }
 
 impl Schedule {
-    pub(super) fn current(context: &Context) -> Self {
+    pub(super) fn current(context: &ShadowContext) -> Self {
         let settings = context.cluster_config.get().settings;
         let paused = context.shadow.state().paused;
         Self::of(settings.as_deref().filter(|_| !paused), context.config.pool.as_deref())

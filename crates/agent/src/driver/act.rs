@@ -37,7 +37,7 @@ impl Driver {
             }
         }
         let pods = self.member_pods.facts();
-        self.routes.set_proxies(wanted, &self.context.proxies.serving(now));
+        self.routes.set_proxies(wanted, &self.member.proxies.serving(now));
         self.routes.start_next_call(view, announcement, route, wanted, &pods, now);
         if let Some(swap) = swap {
             let clients_wait =
@@ -45,35 +45,35 @@ impl Driver {
             self.start_swap(swap, clients_wait.then_some(CLIENTS_HEAD_START));
         }
         if announcement.streams_from.is_some() || view.spool.as_ref().is_some_and(|it| it.end > it.released) {
-            self.context.memory.clones.note_stream();
+            self.member.memory.clones.note_stream();
         }
         self.watch_for_crash_loop(self.reporter.is_ready(), now);
-        if self.context.memory.failed_attempt.take_correction() {
+        if self.features.bootstrap.failed_attempt.take_correction() {
             self.act_slot.forget_failures(SlotAct::Protocol(ServerActionKind::Initialise));
         }
-        self.context.shadow.limit_release(decision.release_up_to);
-        sites::assign_duties(&self.context, view, decision.site, announcement, now);
+        self.features.shadow.limit_release(decision.release_up_to);
+        sites::assign_duties(&self.features.site, view, decision.site, announcement, now);
         self.start_actions(on_server, now);
         self.switchover_checkpoints.start_if_due(
-            &self.context,
+            &self.member,
             view,
             decision,
             pods.get(&view.member.name.0),
             now,
         );
         if let RecordView::Known { record, .. } = &view.record {
-            self.context.memory.first_checkpoint.observe(record);
-            self.context.memory.first_checkpoint.hurry_for_repairs(record, view, now);
+            self.member.memory.first_checkpoint.observe(record);
+            self.member.memory.first_checkpoint.hurry_for_repairs(record, view, now);
         }
-        self.upgrade_jobs.run_due(&self.context, wanted.upgrade.as_ref(), view, decision, now);
+        self.upgrade_jobs.run_due(&self.features.upgrade, wanted.upgrade.as_ref(), view, decision, now);
         self.start_upkeep(view, decision.rewind_source, now);
-        self.record_upkeep.run_due(&self.context, view, decision, self.swap.is_some(), now);
+        self.record_upkeep.run_due(&self.member, view, decision, self.swap.is_some(), now);
     }
 
     fn start_swap(&mut self, swap: Swap, delay: Option<Duration>) {
         if self.swap.is_none() {
             tracing::info!(purpose = ?swap.purpose, epoch = %swap.record.epoch, "swapping the record");
-            let record_client = self.context.record.clone();
+            let record_client = self.member.record.clone();
             self.swap = Some(tokio::spawn(async move {
                 if let Some(delay) = delay {
                     tokio::time::sleep(delay).await;
@@ -91,8 +91,9 @@ impl Driver {
             _ => None,
         };
         let tokens: Vec<FenceToken> = actions.iter().filter_map(token_of).collect();
-        let context = Arc::clone(&self.context);
-        let run = move |actions| async move { Box::pin(dispatch::run_actions(&context, actions)).await };
+        let (member, features) = (Arc::clone(&self.member), Arc::clone(&self.features));
+        let run =
+            move |actions| async move { Box::pin(dispatch::run_actions(&member, &features, actions)).await };
         if !actions.is_empty() && !self.act_slot.offer_actions(actions, now, run) {
             // The act did not start, so keep its fence token for the next try.
             for fence in tokens {
@@ -106,16 +107,22 @@ impl Driver {
         if self.act_slot.running_act().is_some() || view.volume.is_late {
             return;
         }
-        if let Ok(wanted) = self.context.settings() {
-            self.context.parameters.forget_outdated_refusal(&wanted.postgres);
+        if let Ok(wanted) = self.member.settings() {
+            self.member.parameters.forget_outdated_refusal(&wanted.postgres);
         }
-        let run = self.context.server.facts.get().run;
-        let Some(due) = upkeep::next_upkeep(&self.context, view, is_rewind_source, &self.upkeep_times, now)
-        else {
+        let run = self.member.server.facts.get().run;
+        let Some(due) = upkeep::next_upkeep(
+            &self.member,
+            &self.features.site,
+            view,
+            is_rewind_source,
+            &self.upkeep_times,
+            now,
+        ) else {
             return;
         };
-        let context = Arc::clone(&self.context);
-        let work = async move { upkeep::run_upkeep(&context, due).await };
+        let (member, features) = (Arc::clone(&self.member), Arc::clone(&self.features));
+        let work = async move { upkeep::run_upkeep(&member, &features.site, due).await };
         if self.act_slot.offer_upkeep(due, now, work) {
             self.upkeep_times.set_started(due, run, now);
         }
@@ -125,13 +132,13 @@ impl Driver {
         self.swap = None;
         match outcome {
             Ok(SwapOutcome::Won { token, written }) => {
-                let epoch = self.context.record.get().record().map(|before| before.epoch);
+                let epoch = self.member.record.get().record().map(|before| before.epoch);
                 if epoch != Some(token.epoch()) {
                     self.reporter.status.metrics().count_won_election();
                 }
                 self.log.wrote(written.snapshot.record());
                 self.memory.wrote(written.snapshot.record());
-                self.context.record.store_written(*written);
+                self.member.record.store_written(*written);
                 tracing::info!(epoch = %token.epoch(), timeline = %token.timeline(), "won the record");
                 self.keep_token(token);
             }
@@ -147,7 +154,7 @@ impl Driver {
         // lease's start time in the supervisor. Otherwise a restarted agent could not tell when the lease
         // expires, and would have to restart PostgreSQL.
         if let Some(from) = self.memory.lease_from()
-            && let Err(error) = self.context.server.postmaster.keep_lease(from)
+            && let Err(error) = self.member.server.postmaster.keep_lease(from)
         {
             tracing::warn!(%error, "the supervisor could not store the start time of the lease");
         }
@@ -158,13 +165,13 @@ impl Driver {
         if is_ready || self.act_slot.busy_with().is_some() {
             self.crash_loop.forget_exits();
         }
-        let postmaster = &self.context.server.postmaster;
+        let postmaster = &self.member.server.postmaster;
         if let Some(why) =
             self.crash_loop.observe(postmaster.current_state(), now, || postmaster.start_errors())
         {
-            let context = Arc::clone(&self.context);
+            let member = Arc::clone(&self.member);
             tokio::spawn(async move {
-                if let Err(error) = context.parameters.restore_proven(&why).await {
+                if let Err(error) = member.parameters.restore_proven(&why).await {
                     tracing::warn!(
                         error = format!("{error:#}"),
                         "the last good parameters could not be restored"

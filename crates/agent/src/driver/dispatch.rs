@@ -1,87 +1,117 @@
 //! Passes each action of the protocol to the act or the feature that carries it out.
 
+use std::sync::Arc;
+
 use ha::ServerAction;
 
 use crate::acts::repair::{catch_up, clone, rewind};
 use crate::acts::replication::{follow, gate, logical_slots, prepare_members, promote, seal, standby_names};
 use crate::acts::{start, stop};
-use crate::bootstrap::{initialise, provision};
-use crate::major_upgrade::{attempt, outcome, pause_clock};
-use crate::member::context::Context;
-use crate::{delayed, sites};
+use crate::bootstrap::{BootstrapContext, initialise, provision};
+use crate::delayed::{self, ShadowContext};
+use crate::major_upgrade::{UpgradeContext, attempt, outcome, pause_clock};
+use crate::member::Member;
+use crate::sites::{self, SiteContext};
 
-pub(super) async fn run_actions(context: &Context, actions: Vec<ServerAction>) -> anyhow::Result<()> {
-    let _acting = context.begin_act();
+/// The state of each feature. Only the driver knows all of them.
+pub(super) struct Features {
+    pub(super) bootstrap: BootstrapContext,
+    pub(super) shadow: Arc<ShadowContext>,
+    pub(super) site: Arc<SiteContext>,
+    pub(super) upgrade: Arc<UpgradeContext>,
+}
+
+impl Features {
+    pub(super) fn new(member: &Arc<Member>) -> Self {
+        Self {
+            bootstrap: BootstrapContext::new(Arc::clone(member)),
+            shadow: Arc::new(ShadowContext::new(Arc::clone(member))),
+            site: Arc::new(SiteContext::new(Arc::clone(member))),
+            upgrade: Arc::new(UpgradeContext::new(Arc::clone(member))),
+        }
+    }
+}
+
+pub(super) async fn run_actions(
+    member: &Member,
+    features: &Features,
+    actions: Vec<ServerAction>,
+) -> anyhow::Result<()> {
+    let _acting = member.begin_act();
     if actions.contains(&ServerAction::HaltDecoding { halt: false }) {
         // From now on, no clone may rely on the halt.
-        context.server.facts.update(|facts| facts.is_halt_verified = false);
+        member.server.facts.update(|facts| facts.is_halt_verified = false);
     }
     let mut outcome = Ok(());
     for action in actions {
         // Users can take all slots. One member's lack of a slot must not hold up the standby names or the gate.
         if matches!(action, ServerAction::Prepare { .. }) {
-            outcome = run_action(context, action).await;
+            outcome = run_action(member, features, action).await;
         } else {
-            run_action(context, action).await?;
+            run_action(member, features, action).await?;
         }
     }
     outcome
 }
 
-async fn run_action(context: &Context, action: ServerAction) -> anyhow::Result<()> {
-    Box::pin(start::room::make_room_for(context, &action)).await;
+async fn run_action(member: &Member, features: &Features, action: ServerAction) -> anyhow::Result<()> {
+    let Features { bootstrap, shadow, site, upgrade } = features;
+    Box::pin(start::room::make_room_for(member, &action)).await;
     match action {
-        ServerAction::Initialise => Box::pin(initialise::initialise(context)).await,
-        ServerAction::WipeUnrecorded => initialise::wipe_unrecorded(context).await,
-        ServerAction::Clone { from } => clone::clone_to_empty_volume(context, &from).await,
+        ServerAction::Initialise => Box::pin(initialise::initialise(bootstrap)).await,
+        ServerAction::WipeUnrecorded => initialise::wipe_unrecorded(member).await,
+        ServerAction::Clone { from } => clone::clone_to_empty_volume(member, shadow, &from).await,
         ServerAction::Reclone { from, diverged } => {
-            delayed::clone_unless_held(context, Box::pin(clone::replace_by_clone(context, &from, diverged)))
-                .await
+            delayed::clone_unless_held(
+                shadow,
+                Box::pin(clone::replace_by_clone(member, shadow, &from, diverged)),
+            )
+            .await
         }
-        ServerAction::ReplaceDamaged { from } => Box::pin(clone::replace_damaged(context, &from)).await,
-        ServerAction::Rewind { from } => rewind::rewind(context, &from).await,
-        ServerAction::StartStandby => start::start_standby(context).await,
-        ServerAction::StartPrimary { fence, names } => start::start_primary(context, &fence, &names).await,
-        ServerAction::Follow { upstream } => follow::follow(context, &upstream).await,
-        ServerAction::FetchWal { from } => Box::pin(catch_up::fetch_wal(context, &from)).await,
-        ServerAction::Stop { mode } => stop::stop_postgres(context, mode).await,
-        ServerAction::Seal { below } => {
-            sites::without_feed(context, Box::pin(seal::seal(context, below))).await
+        ServerAction::ReplaceDamaged { from } => {
+            Box::pin(clone::replace_damaged(member, shadow, &from)).await
         }
-        ServerAction::Site { step } => Box::pin(sites::run_step(context, step)).await,
+        ServerAction::Rewind { from } => rewind::rewind(member, &from).await,
+        ServerAction::StartStandby => start::start_standby(member).await,
+        ServerAction::StartPrimary { fence, names } => start::start_primary(member, &fence, &names).await,
+        ServerAction::Follow { upstream } => follow::follow(member, &upstream).await,
+        ServerAction::FetchWal { from } => Box::pin(catch_up::fetch_wal(member, &from)).await,
+        ServerAction::Stop { mode } => stop::stop_postgres(member, mode).await,
+        ServerAction::Seal { below } => sites::without_feed(site, Box::pin(seal::seal(member, below))).await,
+        ServerAction::Site { step } => Box::pin(sites::run_step(site, step)).await,
         ServerAction::Promote { fence, timeline, names } => {
-            Box::pin(promote::promote(context, &fence, timeline, &names)).await
+            Box::pin(promote::promote(member, &fence, timeline, &names)).await
         }
-        ServerAction::SetNames { names } => standby_names::set_standby_names(context, &names).await,
-        ServerAction::HaltDecoding { halt } => logical_slots::halt_decoding(context, halt).await,
-        ServerAction::Prepare { members } => prepare_members::prepare_members(context, &members).await,
-        ServerAction::Provision => provision::provision(context).await,
+        ServerAction::SetNames { names } => standby_names::set_standby_names(member, &names).await,
+        ServerAction::HaltDecoding { halt } => logical_slots::halt_decoding(member, halt).await,
+        ServerAction::Prepare { members } => prepare_members::prepare_members(member, &members).await,
+        ServerAction::Provision => provision::provision(member).await,
         ServerAction::OpenGate => {
-            start::room::checkpoint_if_short(context).await;
-            gate::open_to_clients(context).await.inspect(|()| pause_clock::note_end(context))
+            start::room::checkpoint_if_short(member).await;
+            gate::open_to_clients(member).await.inspect(|()| pause_clock::note_end(upgrade))
         }
         ServerAction::Receive { from } => {
-            delayed::receive(context, &from).await;
+            delayed::receive(shadow, &from).await;
             Ok(())
         }
-        ServerAction::TrimSpool { to } => delayed::trim_spool(context, to).await,
+        ServerAction::TrimSpool { to } => delayed::trim_spool(shadow, to).await,
         ServerAction::StopForUpgrade { system_identifier } => {
-            attempt::stop_leader(context, system_identifier).await
+            attempt::stop_leader(upgrade, system_identifier).await
         }
         ServerAction::Convert { system_identifier, checkpoint } => {
-            attempt::convert(context, system_identifier, checkpoint).await
+            attempt::convert(upgrade, system_identifier, checkpoint).await
         }
         ServerAction::Prove { system_identifier, checkpoint } => {
-            attempt::prove(context, system_identifier, checkpoint).await
+            attempt::prove(upgrade, system_identifier, checkpoint).await
         }
         ServerAction::Link { system_identifier, from } => {
-            attempt::link(context, system_identifier, &from).await
+            attempt::link(upgrade, system_identifier, &from).await
         }
-        ServerAction::Revert => outcome::revert(context).await,
-        ServerAction::DiscardConversion => outcome::discard_conversion(context).await,
+        ServerAction::Revert => outcome::revert(upgrade).await,
+        ServerAction::DiscardConversion => outcome::discard_conversion(upgrade).await,
         ServerAction::Adopt { system_identifier } => {
-            context.server.faults.wal.forget();
-            outcome::adopt(context, system_identifier).await
+            member.server.faults.wal.forget();
+            outcome::adopt(upgrade, system_identifier).await
         }
     }
 }

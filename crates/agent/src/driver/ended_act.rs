@@ -24,7 +24,7 @@ impl Driver {
             self.reporter.status.metrics().count_postgres_start();
         }
         if let Some((reason, what)) = describe_success(ended.act)
-            && let Some(wanted) = self.context.cluster_config.get().settings
+            && let Some(wanted) = self.member.cluster_config.get().settings
         {
             self.reporter.event_sender.send_change(&wanted.cluster.uid, reason, act, what);
         }

@@ -19,30 +19,30 @@ impl Driver {
         self.routes.watch_write_slices(&wanted.services);
         let (postgres, timeout) =
             (self.corrected_postgres(), Duration::from_millis(wanted.failover.volume_timeout_ms));
-        let volume = self.context.server.faults.observe(&postgres, timeout, now);
+        let volume = self.member.server.faults.observe(&postgres, timeout, now);
         let loop_state = LoopState {
             volume: VolumeView { was_proven: self.proof_note.was_found, ..volume },
             postgres,
             route: self.routes.route(),
             swapping: self.swap.is_some(),
             promoting: self.act_slot.may_be_promoting(self.probe.get().probed_at),
-            terminating: *self.context.server.postmaster.terminating().borrow(),
+            terminating: *self.member.server.postmaster.terminating().borrow(),
             checkpoints_pending: self.switchover_checkpoints.are_pending(),
             sealing: self.act_slot.is_sealing_slowly(now),
         };
-        let mut view = view::gather(&self.context, wanted, loop_state);
-        sites::add_to_view(&self.context, wanted, &mut view);
+        let mut view = view::gather(&self.member, &self.features, wanted, loop_state);
+        sites::add_to_view(&self.features.site, wanted, &mut view);
         // The act sets this itself, but its task may not have run yet.
         view.upgrade.needs_revert |= self.act_slot.busy_with() == Some(ServerActionKind::Convert);
-        self.image_change.defer_termination(&mut view, &self.context.record, now);
+        self.image_change.defer_termination(&mut view, &self.member.record, now);
         self.pod_termination.observe_route(&view, now);
         if view.terminating {
-            let is_gone = self.context.server.postmaster.current_state().is_gone();
+            let is_gone = self.member.server.postmaster.current_state().is_gone();
             self.pod_termination.observe_probe(&self.probe.get().postgres, is_gone, now);
         }
-        self.context.route_drain.observe(self.routes.points_here(), leads(&view), now);
+        self.member.route_drain.observe(self.routes.points_here(), leads(&view), now);
         if matches!(view.postgres, Postgres::Primary(_)) {
-            self.context.route_drain.observe_primary();
+            self.member.route_drain.observe_primary();
         }
         view
     }
@@ -50,13 +50,13 @@ impl Driver {
     /// Returns the last probe's result, corrected by the running act and by the supervisor's process state.
     fn corrected_postgres(&self) -> Postgres {
         if let Some(with) = self.act_slot.busy_with() {
-            let progress = self.context.act_progress.text();
+            let progress = self.member.act_progress.text();
             return Postgres::Busy { with: progress.unwrap_or_else(|| with.activity().to_owned()) };
         }
-        if self.probe.get().probed_at < self.context.upgrade.get().control_file_changed_at {
+        if self.probe.get().probed_at < self.features.upgrade.state().control_file_changed_at {
             return Postgres::Busy { with: "reading the control file".to_owned() };
         }
-        let gone = self.context.server.postmaster.current_state().pid().is_none();
+        let gone = self.member.server.postmaster.current_state().pid().is_none();
         let stopping = matches!(
             self.act_slot.running_act(),
             Some(
@@ -71,7 +71,7 @@ impl Driver {
                 Postgres::Unknown { why: "its processes have just ended".to_owned() }
             }
             // The server is stopping, but the probe may be older. There is no `Stopping`, so use `Starting`.
-            Postgres::Standby(_) | Postgres::Primary(_) if self.context.server.facts.get().stopping => {
+            Postgres::Standby(_) | Postgres::Primary(_) if self.member.server.facts.get().stopping => {
                 Postgres::Starting
             }
             // PostgreSQL was started after the last probe.

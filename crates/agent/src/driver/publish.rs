@@ -30,13 +30,13 @@ impl Driver {
         now: Instant,
     ) -> Announcement {
         let announcement = self.announce(wanted, view, decision, now);
-        let foreign_name = self.context.cluster_config.get().foreign_server_name;
-        let host = foreign_name.unwrap_or_else(|| self.context.config.host_of(&view.member.name));
+        let foreign_name = self.member.cluster_config.get().foreign_server_name;
+        let host = foreign_name.unwrap_or_else(|| self.member.config.host_of(&view.member.name));
         let readers = wanted
             .proxy
             .as_ref()
             .and_then(|_| self.routes.readers(view, wanted, &self.member_pods.facts(), now));
-        self.context.proxies.publish(
+        self.member.proxies.publish(
             wanted,
             view,
             host,
@@ -45,39 +45,39 @@ impl Driver {
             self.routes.routed_proxies(),
         );
         if known_record(view).is_some_and(|record| !record.names(&view.member)) {
-            self.context.findings.end_those_of_leader();
+            self.member.findings.end_those_of_leader();
         }
-        let findings = self.context.findings.get();
-        self.reporter.status.set_image_unchecked(self.context.image_check.is_pending());
-        self.reporter.show_decision(view, decision, self.context.server.facts.get().replay);
+        let findings = self.member.findings.get();
+        self.reporter.status.set_image_unchecked(self.member.image_check.is_pending());
+        self.reporter.show_decision(view, decision, self.member.server.facts.get().replay);
         self.reporter.status.set_findings(&findings);
-        self.reporter.status.set_progress(self.context.act_progress.text());
-        self.reporter.status.metrics().observe_volume(self.context.server.volume.space());
-        let postmaster = &self.context.server.postmaster;
+        self.reporter.status.set_progress(self.member.act_progress.text());
+        self.reporter.status.metrics().observe_volume(self.member.server.volume.space());
+        let postmaster = &self.member.server.postmaster;
         self.reporter.status.metrics().observe_dropped_log_lines(postmaster.dropped_log_lines());
         postmaster.set_terse_log(wanted.postgres.parameters.iter().any(|(name, value)| {
             name.eq_ignore_ascii_case("log_error_verbosity") && value.eq_ignore_ascii_case("terse")
         }));
         let mut notes = self.compose_notes(wanted, view, decision, &findings, now);
         let leader_report = self.compose_leader_report(wanted, view, &mut notes, now);
-        let context = &self.context;
+        let member = &self.member;
         self.reporter.status.metrics().observe_backups(
             leader_report.backup.as_deref(),
-            |repository| context.backups.archiving.archived_until(repository),
-            |repository| context.backups.archiving.lag(repository),
+            |repository| member.backups.archiving.archived_until(repository),
+            |repository| member.backups.archiving.lag(repository),
         );
-        context.channel.note(notes.clone());
-        let mut others = context.channel.notes();
+        member.channel.note(notes.clone());
+        let mut others = member.channel.notes();
         let rejecting = explain_rejected_connections(view, &findings.many_savepoints, &mut others);
-        context.findings.set_all(Reason::ManySavepoints, rejecting);
-        context.backups.archiving.update_duty(wanted, view, &announcement, &others);
+        member.findings.set_all(Reason::ManySavepoints, rejecting);
+        member.backups.archiving.update_duty(wanted, view, &announcement, &others);
         self.routes.set_notes(&view.member.name, notes, others, leader_report);
         self.routes.observe_leader(view, decision, now);
-        let parameters = context.parameters.get();
+        let parameters = member.parameters.get();
         let in_use = parameters.accepted.as_ref().unwrap_or(&wanted.postgres);
-        self.reporter.status.set_derived_parameters(context.config.derived_parameters(&in_use.parameters));
+        self.reporter.status.set_derived_parameters(member.config.derived_parameters(&in_use.parameters));
         let has_good_parameters = parameters.proved.is_some();
-        let due = context.findings.announce(now);
+        let due = member.findings.announce(now);
         self.reporter.send_warnings(&wanted.cluster.uid, &announcement, has_good_parameters, &due);
         announcement
     }
@@ -95,12 +95,12 @@ impl Driver {
         //
         // If the record has just come back, the answer must be withdrawn before `start_swap` runs. Otherwise
         // the member could write a newer record while the operator still gets the old answer.
-        self.context.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, view), now);
-        self.context.channel.set_newest_record_answer(ha::lost_record::known(&self.memory, view), now);
-        let address = self.context.config.pod_ip.to_string();
-        let details = self.context.parameters.server_details(wanted, &self.context.cluster_config.get());
+        self.member.channel.set_lost_record_answer(ha::lost_record::kept(&self.memory, view), now);
+        self.member.channel.set_newest_record_answer(ha::lost_record::known(&self.memory, view), now);
+        let address = self.member.config.pod_ip.to_string();
+        let details = self.member.parameters.server_details(wanted, &self.member.cluster_config.get());
         let announcement = Announcement::compose(view, decision, &address, now).with_server_details(details);
-        self.context.channel.announce(announcement.clone());
+        self.member.channel.announce(announcement.clone());
         announcement
     }
 
@@ -113,35 +113,35 @@ impl Driver {
         findings: &Findings,
         now: Instant,
     ) -> MemberNotes {
-        let context = &self.context;
-        let obstacle = context.act_progress.lasting_obstacle(now);
-        let obstacle = obstacle.or_else(|| import::report::problem(&context.memory.import.borrow()));
+        let member = &self.member;
+        let obstacle = member.act_progress.lasting_obstacle(now);
+        let obstacle = obstacle.or_else(|| import::report::problem(&self.features.bootstrap.import.borrow()));
         let obstacle = obstacle.as_deref().zip(self.act_slot.running_act());
         // A failure hides the reasons for which a member is not ready, and those matter more.
         let proxy_port =
             findings.warnings.message(Reason::ProxyPortUnavailable).filter(|_| self.reporter.is_ready());
         let routes = self.routes.failure().filter(|_| self.reporter.is_ready());
-        let shadow = delayed::report::describe(context, view, decision, now);
+        let shadow = delayed::report::describe(&self.features.shadow, view, decision, now);
         if let Some(shadow) = &shadow {
             self.reporter.status.metrics().observe_shadow(
                 &shadow.pool,
                 shadow.is_streaming,
                 shadow.replayed_until,
             );
-            context.findings.set(Reason::ReplayTimePassed, shadow.passed_time.clone());
+            member.findings.set(Reason::ReplayTimePassed, shadow.passed_time.clone());
         }
         let unsuitable_image = match &view.postgres {
-            Postgres::Unknown { why } if context.server.lacks_programs_of(wanted.version) => {
+            Postgres::Unknown { why } if member.server.lacks_programs_of(wanted.version) => {
                 Some(why.as_str())
             }
             _ => None,
         };
         let activity = Activity {
             of_shadow: shadow.as_ref().and_then(|shadow| shadow.problem.as_ref()),
-            volume_silence: context.server.faults.probes.history().silence(now),
-            size_field: context.config.size_field(),
+            volume_silence: member.server.faults.probes.history().silence(now),
+            size_field: member.config.size_field(),
             is_initialising: self.act_slot.busy_with() == Some(ServerActionKind::Initialise),
-            progress: context.act_progress.text(),
+            progress: member.act_progress.text(),
             // Only one failure is reported, because an earlier one here tends to cause the later ones.
             failing: obstacle
                 .map(|(why, act)| (act, why))
@@ -153,12 +153,12 @@ impl Driver {
                 .or(routes.as_deref().map(|why| Failure::of_operation("writing to the API server", why))),
         };
         let mut notes = self.reporter.describe_member(view, decision, findings, activity, now);
-        notes.parameters_refused_code = context.parameters.refusal_code(&wanted.postgres);
-        notes.upgrade_volume = context.upgrade.get().volume;
+        notes.parameters_refused_code = member.parameters.refusal_code(&wanted.postgres);
+        notes.upgrade_volume = self.features.upgrade.state().volume;
         notes.architecture = Some(std::env::consts::ARCH.to_owned());
         notes.fills_spool = shadow.as_ref().is_some_and(|shadow| shadow.is_streaming);
         notes.replay = shadow.map(|shadow| shadow.replay);
-        notes.site_hurries = sites::is_partner_switching(context);
+        notes.site_hurries = sites::is_partner_switching(&self.features.site);
         if wanted.upgrade.is_some() && known_record(view).is_some() {
             notes.problem =
                 notes.problem.map(|problem| image_change::remedy(view, wanted).unwrap_or(problem));
@@ -174,9 +174,9 @@ impl Driver {
         notes: &mut MemberNotes,
         now: Instant,
     ) -> LeaderReport {
-        let context = &self.context;
-        let slots = context.server.facts.get().logical_slots;
-        let has_databases = context.cluster_config.get().databases.is_some();
+        let member = &self.member;
+        let slots = member.server.facts.get().logical_slots;
+        let has_databases = member.cluster_config.get().databases.is_some();
         let upgrade = wanted.upgrade.as_ref().zip(known_record(view));
         LeaderReport {
             logical_slots: self.reporter.report_logical_slots(
@@ -186,11 +186,12 @@ impl Driver {
                 now,
             ),
             wal_switch: self.wal_switch.borrow().clone(),
-            proxies: wanted.proxy.as_ref().and_then(|_| context.proxies.revisions(now)),
-            databases: if has_databases { context.databases.report() } else { Arc::default() },
-            roles_without_resource: context.databases.roles_without_resource(),
-            upgrade: upgrade.map(|(upgrade, record)| context.upgrade.get().into_report(upgrade, record)),
-            backup: context.backups.archiving.report(wanted, view, notes),
+            proxies: wanted.proxy.as_ref().and_then(|_| member.proxies.revisions(now)),
+            databases: if has_databases { member.databases.report() } else { Arc::default() },
+            roles_without_resource: member.databases.roles_without_resource(),
+            upgrade: upgrade
+                .map(|(upgrade, record)| self.features.upgrade.state().into_report(upgrade, record)),
+            backup: member.backups.archiving.report(wanted, view, notes),
         }
     }
 }

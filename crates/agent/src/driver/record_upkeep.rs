@@ -7,7 +7,7 @@ use std::time::Duration;
 use ha::{Decision, Instant, MemberId, Postgres, Record, RecordView, View};
 use tokio::task::JoinHandle;
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// How often the leader renews the Lease in quorum mode. The renewal only shows users that the leader is
 /// alive. The leader's authority does not depend on it. It comes just before [`SLOW_READ_INTERVAL`] ends, so the read
@@ -29,28 +29,28 @@ pub(super) struct RecordUpkeep {
 impl RecordUpkeep {
     pub(super) fn run_due(
         &mut self,
-        context: &Context,
+        member: &Member,
         view: &View,
         decision: &Decision,
         swapping: bool,
         now: Instant,
     ) {
-        set_read_interval(context, view, decision, now);
-        self.keep_record(context, view);
+        set_read_interval(member, view, decision, now);
+        self.keep_record(member, view);
         if !decision.stands_down {
-            self.renew_lease(context, view, swapping, now);
+            self.renew_lease(member, view, swapping, now);
         }
     }
 
     /// Copies the newest record into the promise, because the operator rebuilds a lost record from the
     /// members' copies (§2).
-    fn keep_record(&mut self, context: &Context, view: &View) {
+    fn keep_record(&mut self, member: &Member, view: &View) {
         let RecordView::Known { record, .. } = &view.record else { return };
         let kept = view.promise.last_record.as_ref();
         let newer = kept.is_none_or(|kept| record.supersedes(kept) && kept != record.as_ref());
         let idle = self.writing.as_ref().is_none_or(JoinHandle::is_finished);
         if newer && idle && record.phase.has_data() {
-            let (promise, record) = (context.promise.clone(), Record::clone(record));
+            let (promise, record) = (member.promise.clone(), Record::clone(record));
             let (me, boot) = (view.member.clone(), view.boot);
             self.writing = Some(tokio::spawn(async move {
                 // `keep` checks again which record is newer, because an election may have stored a newer
@@ -68,21 +68,21 @@ impl RecordUpkeep {
         }
     }
 
-    fn renew_lease(&mut self, context: &Context, view: &View, swapping: bool, now: Instant) {
+    fn renew_lease(&mut self, member: &Member, view: &View, swapping: bool, now: Instant) {
         let RecordView::Known { record, .. } = &view.record else { return };
         let due = now.since(self.renewed_at) >= RENEW_INTERVAL && record.lease_millis.is_none();
         let leads = matches!(view.route, ha::Route::Here { epoch } if epoch == record.epoch)
             && matches!(view.postgres, Postgres::Primary(_));
         if due && leads && !swapping {
             self.renewed_at = now;
-            let record_client = context.record.clone();
+            let record_client = member.record.clone();
             tokio::spawn(async move { record_client.renew_lease().await });
         }
     }
 }
 
 /// Chooses the slow or the fast read interval. Requests a read at once if a peer has seen a newer record.
-fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: Instant) {
+fn set_read_interval(member: &Member, view: &View, decision: &Decision, now: Instant) {
     let settled = match (&view.record, &view.postgres) {
         (RecordView::Known { record, .. }, _) if record.is_standby_site() => {
             view.promise.sealed_below <= record.epoch
@@ -96,18 +96,14 @@ fn set_read_interval(context: &Context, view: &View, decision: &Decision, now: I
         _ => false,
     };
     let fence = view.settings.fence / 3;
-    context.record.set_read_interval(if settled {
-        SLOW_READ_INTERVAL
-    } else {
-        FAST_READ_INTERVAL.min(fence)
-    });
+    member.record.set_read_interval(if settled { SLOW_READ_INTERVAL } else { FAST_READ_INTERVAL.min(fence) });
     let RecordView::Known { record, .. } = &view.record else { return };
     let newer = |announced: &ha::Announcement| {
         let seen = (announced.record_epoch, announced.record_generation);
         seen > (record.epoch, record.generation)
     };
     if view.peers.values().any(|peer| newer(&peer.announcement)) {
-        context.record.request_read();
+        member.record.request_read();
     }
 }
 

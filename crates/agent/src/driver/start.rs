@@ -16,18 +16,18 @@ use kubernetes::watch::{Watch, WatchClient};
 use super::Driver;
 use super::act_slot::ActSlot;
 use super::decision_log::DecisionLog;
+use super::dispatch::Features;
 use super::image_change::ImageChange;
 use super::pod_termination::PodTermination;
 use super::proof_note::ProofNote;
 use super::record_upkeep::RecordUpkeep;
 use super::switchover_checkpoints::SwitchoverCheckpoints;
 use super::wakeups::Wakeups;
-use crate::acts::collations::ImageCheck;
+use crate::acts::collations::load_image_check;
 use crate::acts::collations::monitor::monitor_collations;
 use crate::acts::repair::harmless_wal::monitor_diverged_wal;
 use crate::acts::replication::logical_slots;
 use crate::acts::upkeep::UpkeepTimes;
-use crate::acts::upkeep::access::KnownAccess;
 use crate::backups::archive_state::Archiving;
 use crate::backups::wal::wal_switch;
 use crate::backups::{self, BackupContext};
@@ -37,11 +37,12 @@ use crate::configuration::cluster_config::ClusterConfigWatch;
 use crate::configuration::parameters::Parameters;
 use crate::databases::ManagedDatabases;
 use crate::delayed;
+use crate::major_upgrade;
 use crate::major_upgrade::jobs::UpgradeJobs;
-use crate::major_upgrade::{self, SharedUpgrade};
 use crate::member::act_progress::ActProgress;
-use crate::member::context::{ActMemory, Context};
 use crate::member::findings::SharedFindings;
+use crate::member::known_access::KnownAccess;
+use crate::member::{ActMemory, Member};
 use crate::peers::Channel;
 use crate::protocol_state::promise::PromiseStore;
 use crate::protocol_state::reader::ProtocolReader;
@@ -82,49 +83,50 @@ impl Driver {
         let watches = WatchClient::shared(clients.watches);
         let calls = Calls::with_adaptive_timeout(clients.calls, MIN_CALL_TIMEOUT, MAX_CALL_TIMEOUT)
             .checking(watches.clone());
-        let context = Arc::new(open_context(config, postmaster, channel, calls, &watches).await?);
-        let Context { config, server, channel, calls, .. } = &*context;
+        let member = Arc::new(open_member(config, postmaster, channel, calls, &watches).await?);
+        let features = Arc::new(Features::new(&member));
+        let Member { config, server, channel, calls, .. } = &*member;
         let lease = api::names::lease(&config.cluster);
         let lease_watch = Watch::named(watches.clone(), &config.namespace, &lease);
         let member_pods = MemberPods::new(watches.clone(), &config.namespace, channel.clone());
         let event_sender = EventSender::new(config, calls.clone());
         let lease_from = server.postmaster.kept_lease();
-        tokio::spawn(context.record.clone().read_periodically());
+        tokio::spawn(member.record.clone().read_periodically());
         let probe = PostgresProbe::start(Arc::clone(server));
-        volume_monitor::start(Arc::clone(server), context.findings.clone());
+        volume_monitor::start(Arc::clone(server), member.findings.clone());
         faults::start(server).context("starting the probes of the volume")?;
         let user_queries = UserQueries {
             server: Arc::clone(server),
-            cluster_config: context.cluster_config.clone(),
+            cluster_config: member.cluster_config.clone(),
             watches: watches.clone(),
             status: status.clone(),
-            findings: context.findings.clone(),
+            findings: member.findings.clone(),
         };
         // A shadow gets the role and its grants only after its delay.
-        if !delayed::is_shadow(&context) {
+        if !member.is_shadow() {
             tokio::spawn(user_queries.run());
         }
-        context.proxies.listen_while_wanted(config, &context.cluster_config, &context.findings);
-        tokio::spawn(monitor_collations(Arc::clone(&context)));
-        tokio::spawn(monitor_diverged_wal(Arc::clone(server), context.findings.clone()));
-        backups::start(&context.backups);
-        major_upgrade::start(&context).await?;
-        delayed::start(&context).await?;
-        sites::start(&context).await;
-        logical_slots::monitor::start(&context).await?;
+        member.proxies.listen_while_wanted(config, &member.cluster_config, &member.findings);
+        tokio::spawn(monitor_collations(Arc::clone(&member)));
+        tokio::spawn(monitor_diverged_wal(Arc::clone(server), member.findings.clone()));
+        backups::start(&member.backups);
+        major_upgrade::start(&features.upgrade).await?;
+        delayed::start(&features.shadow).await?;
+        sites::start(&features.site).await;
+        logical_slots::monitor::start(&member).await?;
         postmaster_watchdog::start(Arc::clone(server), event_sender.clone());
         receiver_watchdog::start(Arc::clone(server), event_sender.clone());
         Ok(Self {
             memory: Memory::default().resumed(lease_from),
             proof_note: ProofNote::read(config.places.tls.join("proven"), &server.postmaster),
             log: DecisionLog::begin(config.decision_log.as_deref(), lease_from),
-            wakeups: Wakeups::subscribe(&context, &probe, &member_pods, lease_watch.subscribe()),
+            wakeups: Wakeups::subscribe(&member, &features, &probe, &member_pods, lease_watch.subscribe()),
             probe,
             member_pods,
             crash_loop: CrashLoop::default(),
             _lease: lease_watch,
             reporter: Reporter::new(status, event_sender),
-            wal_switch: wal_switch::start(Arc::clone(&context.backups)),
+            wal_switch: wal_switch::start(Arc::clone(&member.backups)),
             routes: RoutePublisher::new(config, server.postmaster.boot(), calls.clone(), watches),
             swap: None,
             act_slot: ActSlot::default(),
@@ -134,18 +136,19 @@ impl Driver {
             upgrade_jobs: UpgradeJobs::default(),
             image_change: ImageChange::default(),
             pod_termination: PodTermination::default(),
-            context,
+            member,
+            features,
         })
     }
 }
 
-async fn open_context(
+async fn open_member(
     config: AgentConfig,
     postmaster: Postmaster,
     channel: Channel,
     calls: Calls,
     watches: &WatchClient,
-) -> anyhow::Result<Context> {
+) -> anyhow::Result<Member> {
     let config = Arc::new(config);
     let layout = config.layout();
     let promise = PromiseStore::open(&layout, &config.cluster_uid).await?;
@@ -166,10 +169,9 @@ async fn open_context(
         calls: calls.clone(),
     });
     let kept = config.places.state().join("kept").join("parameters.json");
-    Ok(Context {
+    Ok(Member {
         parameters: postgres::files::off_thread::run(|| Parameters::load(kept)).await,
-        image_check: ImageCheck::load(&config).await,
-        upgrade: SharedUpgrade::new(&config),
+        image_check: load_image_check(&config).await,
         proxies: Proxies::new(Arc::clone(&server)),
         server,
         config,
@@ -186,7 +188,6 @@ async fn open_context(
         findings: SharedFindings::default(),
         act_progress: ActProgress::default(),
         memory: ActMemory::default(),
-        shadow: Arc::default(),
-        site: sites::SharedSite::default(),
+        wal_lock: Arc::default(),
     })
 }

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::peers::peer_presence::may_succeed;
 
 /// This part of a pod's grace period is kept for the stop. A quarter of the rest may be spent on pacing.
@@ -48,7 +48,7 @@ impl SwitchoverCheckpoints {
     /// `pod` is this member's pod, as far as it is known.
     pub(super) fn start_if_due(
         &mut self,
-        context: &Arc<Context>,
+        member: &Arc<Member>,
         view: &View,
         decision: &Decision,
         pod: Option<&PodFacts>,
@@ -56,11 +56,11 @@ impl SwitchoverCheckpoints {
     ) {
         let grace_period = pod.filter(|pod| pod.uid == view.pod_uid).and_then(|pod| pod.grace_period);
         self.update(view, decision, grace_period, now, |hurry| {
-            let context = Arc::clone(context);
+            let member = Arc::clone(member);
             tokio::spawn(async move {
-                let _progress = ForgetProgress(&context);
+                let _progress = ForgetProgress(&member);
                 let (paced, at_full_speed) =
-                    (Box::pin(write_paced(&context)), Box::pin(write_until_short(&context)));
+                    (Box::pin(write_paced(&member)), Box::pin(write_until_short(&member)));
                 if let Err(error) = pace_then_hurry(paced, at_full_speed, &hurry).await {
                     let error = telemetry::report(&error);
                     tracing::warn!(error, "no checkpoint before the switchover: the stop may take long");

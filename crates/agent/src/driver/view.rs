@@ -8,10 +8,12 @@ use std::time::Duration;
 use api::{DurabilityMode, MemberSettings, PoolRole, WhenShort};
 use ha::{MemberName, Postgres, Role, Route, Settings, UpgradeView, View, VolumeView};
 
+use super::dispatch::Features;
 use crate::acts::repair::catch_up;
 use crate::acts::replication::logical_slots;
 use crate::delayed;
-use crate::member::context::Context;
+use crate::major_upgrade::UpgradeContext;
+use crate::member::Member;
 
 /// In asynchronous mode, how long the leader may keep serving after a renewal of the Lease (§1).
 const LEASE_DURATION: Duration = Duration::from_secs(15);
@@ -30,30 +32,35 @@ pub(super) struct LoopState {
     pub(super) sealing: bool,
 }
 
-pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: LoopState) -> View {
-    let (held, spool) = delayed::observe(context);
+pub(super) fn gather(
+    member: &Member,
+    features: &Features,
+    wanted: &MemberSettings,
+    loop_state: LoopState,
+) -> View {
+    let (held, spool) = delayed::observe(&features.shadow);
     View {
-        member: context.member(),
-        pod_uid: context.config.pod_uid.clone(),
-        boot: context.server.postmaster.boot(),
-        node: context.config.node_name.clone(),
-        holds_volume_lock: context.server.postmaster.holds_lock(),
+        member: member.id(),
+        pod_uid: member.config.pod_uid.clone(),
+        boot: member.server.postmaster.boot(),
+        node: member.config.node_name.clone(),
+        holds_volume_lock: member.server.postmaster.holds_lock(),
         terminating: loop_state.terminating,
         settings: protocol_settings(wanted),
-        record: context.record.get().view().clone(),
-        promise: context.promise.get(),
-        logical: logical_slots::observe(context, &loop_state.postgres),
+        record: member.record.get().view().clone(),
+        promise: member.promise.get(),
+        logical: logical_slots::observe(member, &loop_state.postgres),
         postgres: loop_state.postgres,
-        peers: context.channel.heard(),
+        peers: member.channel.heard(),
         route: loop_state.route,
         swapping: loop_state.swapping,
         promoting: loop_state.promoting,
-        promotion_moved_at: context.act_progress.advanced_at().filter(|_| loop_state.promoting),
-        rewound_wal_end: context.server.facts.get().rewound_wal_end,
+        promotion_moved_at: member.act_progress.advanced_at().filter(|_| loop_state.promoting),
+        rewound_wal_end: member.server.facts.get().rewound_wal_end,
         checkpoints_pending: loop_state.checkpoints_pending,
         sealing: loop_state.sealing,
-        may_fetch_wal: catch_up::may_help(context, wanted),
-        role: match context.config.pool_role {
+        may_fetch_wal: catch_up::may_help(member, wanted),
+        role: match member.config.pool_role {
             None | Some(PoolRole::Spare) => Role::Regular,
             Some(PoolRole::Reporting) => Role::Reporting,
             Some(PoolRole::Delayed) => Role::Shadow,
@@ -61,13 +68,13 @@ pub(super) fn gather(context: &Context, wanted: &MemberSettings, loop_state: Loo
         volume: loop_state.volume,
         spool,
         held,
-        upgrade: observe_upgrade(context, wanted),
+        upgrade: observe_upgrade(&features.upgrade, wanted),
         site: None,
     }
 }
 
-fn observe_upgrade(context: &Context, wanted: &MemberSettings) -> UpgradeView {
-    let (state, record) = (context.upgrade.get(), context.protocol.last_known_record());
+fn observe_upgrade(context: &UpgradeContext, wanted: &MemberSettings) -> UpgradeView {
+    let (state, record) = (context.state(), context.protocol.last_known_record());
     // The first search for the programs runs them, which a cluster without upgrades need not wait for.
     let matters = wanted.upgrade.is_some()
         || state.converted.is_some()

@@ -11,9 +11,10 @@ use kubernetes::pods::PodFacts;
 use kubernetes::watch::WatchState;
 use tokio::sync::watch;
 
+use super::dispatch::Features;
 use crate::configuration::cluster_config;
 use crate::major_upgrade::UpgradeState;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::peers::Channel;
 use crate::protocol_state::record::{self, RecordClient};
 use crate::routes::member_pods::MemberPods;
@@ -36,23 +37,24 @@ pub(super) struct Wakeups {
 
 impl Wakeups {
     pub(super) fn subscribe(
-        context: &Context,
+        member: &Member,
+        features: &Features,
         probe: &PostgresProbe,
         member_pods: &MemberPods,
         lease: watch::Receiver<WatchState<Lease>>,
     ) -> Self {
         Self {
             probe: probe.subscribe(),
-            record: context.record.subscribe(),
-            cluster_config: context.cluster_config.subscribe(),
+            record: member.record.subscribe(),
+            cluster_config: member.cluster_config.subscribe(),
             pods: member_pods.subscribe(),
-            promise: context.promise.subscribe(),
-            processes: context.server.postmaster.watch_state(),
-            terminating: context.server.postmaster.terminating(),
-            upgrade: context.upgrade.subscribe(),
-            site: context.site.subscribe(),
+            promise: member.promise.subscribe(),
+            processes: member.server.postmaster.watch_state(),
+            terminating: member.server.postmaster.terminating(),
+            upgrade: features.upgrade.subscribe(),
+            site: features.site.subscribe(),
             lease,
-            record_client: context.record.clone(),
+            record_client: member.record.clone(),
         }
     }
 

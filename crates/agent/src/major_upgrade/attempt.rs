@@ -8,13 +8,14 @@ use ha::{AttemptStep, Position, Upstream};
 use postgres::command::controldata::ClusterState;
 use postgres::upgrade::{self, Converter};
 
+use super::UpgradeContext;
 use super::{check, continuity, pause_clock, timed};
 use crate::acts::stop;
 use crate::backups::major_upgrade::LastWal;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::peers::ArchiveOffer;
 
-pub(crate) async fn stop_leader(context: &Context, system: u64) -> anyhow::Result<()> {
+pub(crate) async fn stop_leader(context: &UpgradeContext, system: u64) -> anyhow::Result<()> {
     let step = async {
         let is_prepared =
             context.upgrade.results.lock().prepared.as_ref().is_some_and(|it| it.system_identifier == system);
@@ -33,17 +34,21 @@ pub(crate) async fn stop_leader(context: &Context, system: u64) -> anyhow::Resul
     announce_outcome(context, system, Box::pin(step).await)
 }
 
-pub(crate) async fn convert(context: &Context, system: u64, checkpoint: Position) -> anyhow::Result<()> {
+pub(crate) async fn convert(
+    context: &UpgradeContext,
+    system: u64,
+    checkpoint: Position,
+) -> anyhow::Result<()> {
     context.upgrade.update(|state| state.needs_revert = true);
     announce_outcome(context, system, Box::pin(convert_and_pack(context, system, checkpoint)).await)
 }
 
 async fn convert_and_pack(
-    context: &Context,
+    context: &UpgradeContext,
     system: u64,
     checkpoint: Position,
 ) -> anyhow::Result<AttemptStep> {
-    let Context { server, upgrade: shared, .. } = context;
+    let (server, shared) = (&context.server, &context.upgrade);
     let _directory = shared.directory.lock().await;
     let major = stored_attempt(context, system)?.major;
     ensure!(server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
@@ -69,7 +74,7 @@ async fn convert_and_pack(
 }
 
 /// Proves that this standby's files are those of the leader at its shutdown checkpoint.
-pub(crate) async fn prove(context: &Context, system: u64, checkpoint: Position) -> anyhow::Result<()> {
+pub(crate) async fn prove(context: &UpgradeContext, system: u64, checkpoint: Position) -> anyhow::Result<()> {
     let step = async {
         let proof = upgrade::prove(&context.server.layout, checkpoint).await?;
         context.upgrade.results.lock().proof = Some(proof);
@@ -78,13 +83,13 @@ pub(crate) async fn prove(context: &Context, system: u64, checkpoint: Position) 
     announce_outcome(context, system, Box::pin(step).await)
 }
 
-pub(crate) async fn link(context: &Context, system: u64, from: &Upstream) -> anyhow::Result<()> {
+pub(crate) async fn link(context: &UpgradeContext, system: u64, from: &Upstream) -> anyhow::Result<()> {
     Box::pin(fetch_and_link(context, system, from))
         .await
         .inspect_err(|error| announce_failure(context, system, error))
 }
 
-async fn fetch_and_link(context: &Context, system: u64, from: &Upstream) -> anyhow::Result<()> {
+async fn fetch_and_link(context: &UpgradeContext, system: u64, from: &Upstream) -> anyhow::Result<()> {
     let (layout, shared) = (&context.server.layout, &context.upgrade);
     let _directory = shared.directory.lock().await;
     let proof = shared.results.lock().proof.take().context("the linking was interrupted")?;
@@ -100,13 +105,13 @@ async fn fetch_and_link(context: &Context, system: u64, from: &Upstream) -> anyh
 }
 
 /// A restarted agent learns from the promise that it has to clean up, so the attempt must be stored there.
-fn stored_attempt(context: &Context, system: u64) -> anyhow::Result<ha::Upgrade> {
-    let attempt = context.promise.get().last_record.and_then(|record| record.upgrade);
+fn stored_attempt(member: &Member, system: u64) -> anyhow::Result<ha::Upgrade> {
+    let attempt = member.promise.get().last_record.and_then(|record| record.upgrade);
     Ok(*attempt.filter(|attempt| attempt.system_identifier == system).context("the attempt is over")?)
 }
 
 fn announce_outcome(
-    context: &Context,
+    context: &UpgradeContext,
     system: u64,
     outcome: anyhow::Result<AttemptStep>,
 ) -> anyhow::Result<()> {
@@ -115,7 +120,7 @@ fn announce_outcome(
     Ok(())
 }
 
-fn announce_failure(context: &Context, system: u64, error: &anyhow::Error) {
+fn announce_failure(context: &UpgradeContext, system: u64, error: &anyhow::Error) {
     if let Some(record) = context.protocol.last_known_record() {
         context.upgrade.update(|state| state.note_failure(&record, format!("{error:#}")));
     }

@@ -13,11 +13,12 @@ use postgres::settings::{GateState, ServerSettings, UserParameters};
 use postgres::upgrade::{CodeTrust, Converter, PoolParameters, Trial};
 use tokio::time::{Instant, timeout};
 
+use super::UpgradeContext;
 use super::{UpgradeState, millis, obstacles, timed};
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::backups;
 use crate::configuration::server_settings::ConfigInputs;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// How often the obstacles that need no trial are looked for. The operator's consent lasts as long.
 const CHECK_INTERVAL: Duration = Duration::from_secs(20);
@@ -86,7 +87,7 @@ fn rest_after(
 }
 
 /// Runs until it is cancelled, or the settings no longer have this digest.
-pub(super) async fn check_repeatedly(context: &Context, digest: &str) -> anyhow::Result<()> {
+pub(super) async fn check_repeatedly(context: &UpgradeContext, digest: &str) -> anyhow::Result<()> {
     let shared = &context.upgrade;
     shared.update(|state| {
         state.report = UpgradeReport { digest: digest.to_owned(), ..UpgradeReport::default() }
@@ -122,21 +123,21 @@ pub(super) async fn check_repeatedly(context: &Context, digest: &str) -> anyhow:
     }
 }
 
-async fn wait_for_members(context: &Context) {
+async fn wait_for_members(context: &UpgradeContext) {
     let are_ready =
         |state: &UpgradeState| state.member_obstacles.is_empty() && matches!(state.next_major, Some(Ok(_)));
     timeout(MEMBER_GRACE, context.upgrade.wait_until(are_ready)).await.ok();
 }
 
-async fn wait_for_change(context: &Context, may_begin: bool) {
-    let mut config = context.cluster_config.subscribe();
+async fn wait_for_change(member: &Member, may_begin: bool) {
+    let mut config = member.cluster_config.subscribe();
     let differs =
         |settings: &MemberSettings| settings.upgrade.as_ref().is_some_and(|it| it.may_begin != may_begin);
     config.wait_for(|known| known.settings.as_deref().is_some_and(differs)).await.ok();
 }
 
 async fn judge_trial(
-    context: &Context,
+    context: &UpgradeContext,
     settings: &Arc<MemberSettings>,
     wanted: &UpgradeSettings,
     previous: Option<&LastTrial>,
@@ -158,8 +159,8 @@ async fn judge_trial(
     }
 }
 
-async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
-    let Context { server, upgrade: shared, .. } = context;
+async fn run_trial(context: &UpgradeContext) -> anyhow::Result<Trial> {
+    let (server, shared) = (&context.server, &context.upgrade);
     let _directory = shared.directory.lock().await;
     shared.results.lock().prepared = None;
     ensure!(!shared.read_marker(&server.layout).await?, "the files of the last attempt are not removed yet");
@@ -175,26 +176,26 @@ async fn run_trial(context: &Context) -> anyhow::Result<Trial> {
 
 /// The new version starts with the spec's values, even if the old one has refused them.
 /// The gate is open, so that the new version has to accept the user's `hba` lines.
-pub(super) fn server_settings(context: &Context) -> anyhow::Result<ServerSettings> {
-    let wanted = &context.settings()?.postgres;
+pub(super) fn server_settings(member: &Member) -> anyhow::Result<ServerSettings> {
+    let wanted = &member.settings()?.postgres;
     // The new version would then fall back on values that no trial has seen.
     ensure!(
-        context.parameters.refusal_code(wanted) != Some(RefusalCode::HbaSecret),
+        member.parameters.refusal_code(wanted) != Some(RefusalCode::HbaSecret),
         "spec.postgres.hbaSecret is refused; correct what the condition SpecValid names"
     );
-    let inputs = ConfigInputs::adopted(&context.input_sources()?, wanted.clone());
-    context.configuration_with(&inputs, None, &Names::Placeholder, GateState::Open)
+    let inputs = ConfigInputs::adopted(&member.input_sources()?, wanted.clone());
+    member.configuration_with(&inputs, None, &Names::Placeholder, GateState::Open)
 }
 
-pub(super) fn code_trust(context: &Context) -> anyhow::Result<CodeTrust> {
-    let settings = context.settings()?;
+pub(super) fn code_trust(member: &Member) -> anyhow::Result<CodeTrust> {
+    let settings = member.settings()?;
     let wanted = settings.upgrade.as_ref().context("the upgrade was cancelled")?;
     Ok(CodeTrust { roles: wanted.trust_roles.clone() })
 }
 
 /// Returns whether there is no obstacle. `is_new` means that the trial has not been reported before.
 async fn report_obstacles(
-    context: &Context,
+    context: &UpgradeContext,
     wanted: &UpgradeSettings,
     trial: Option<&LastTrial>,
     is_new: bool,
@@ -231,7 +232,7 @@ async fn report_obstacles(
 
 /// Has all members write checkpoints, and asks for the operator's consent.
 async fn offer_attempt(
-    context: &Context,
+    context: &UpgradeContext,
     wanted: &UpgradeSettings,
     trial: Option<&LastTrial>,
 ) -> anyhow::Result<()> {
@@ -264,7 +265,7 @@ async fn offer_attempt(
     Ok(())
 }
 
-pub(super) async fn write_checkpoints(context: &Context, system: u64) {
+pub(super) async fn write_checkpoints(context: &UpgradeContext, system: u64) {
     let _progress = ForgetProgress(context);
     let write = async {
         if context.server.facts.get().primary_started.is_some() {

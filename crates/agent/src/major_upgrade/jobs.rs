@@ -10,10 +10,10 @@ use api::major_upgrade::{UpgradeReport, UpgradeSettings};
 use ha::{AttemptStep, Decision, Gate, Instant, Reason, Record, Role, View};
 use tokio::task::JoinHandle;
 
+use super::UpgradeContext;
 use super::state::is_committed;
 use super::{UpgradeState, check, obstacles, outcome, timed};
 use crate::backups::major_upgrade::is_backing_up;
-use crate::member::context::Context;
 use crate::protocol_state::reader::known_record;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
@@ -46,7 +46,7 @@ pub(crate) struct UpgradeJobs {
 impl UpgradeJobs {
     pub(crate) fn run_due(
         &mut self,
-        context: &Arc<Context>,
+        context: &Arc<UpgradeContext>,
         wanted: Option<&UpgradeSettings>,
         view: &View,
         decision: &Decision,
@@ -138,7 +138,7 @@ fn checkpointed_for(view: &View) -> Option<u64> {
         .then_some(own.system_identifier)
 }
 
-async fn run_until_done(context: Arc<Context>, job: UpgradeJob) {
+async fn run_until_done(context: Arc<UpgradeContext>, job: UpgradeJob) {
     while let Err(error) = Box::pin(run_job(&context, &job)).await {
         tracing::warn!(
             ?job,
@@ -152,7 +152,7 @@ async fn run_until_done(context: Arc<Context>, job: UpgradeJob) {
     }
 }
 
-async fn run_job(context: &Context, job: &UpgradeJob) -> anyhow::Result<()> {
+async fn run_job(context: &UpgradeContext, job: &UpgradeJob) -> anyhow::Result<()> {
     match job {
         UpgradeJob::Check { digest, .. } => Box::pin(check::check_repeatedly(context, digest)).await,
         UpgradeJob::Checkpoint { system } => {
@@ -164,7 +164,7 @@ async fn run_job(context: &Context, job: &UpgradeJob) -> anyhow::Result<()> {
     }
 }
 
-async fn finish(context: &Context, digest: &str, major: i32) -> anyhow::Result<()> {
+async fn finish(context: &UpgradeContext, digest: &str, major: i32) -> anyhow::Result<()> {
     let layout = &context.server.layout;
     // Clients already use these indexes, and the analysis can take hours.
     let indexes_to_rebuild = timed("indexes", postgres::upgrade::indexes_to_rebuild(layout)).await?;

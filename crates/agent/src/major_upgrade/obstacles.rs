@@ -6,7 +6,8 @@ use api::major_upgrade::{ObstacleCode, UpgradeObstacle, UpgradeSettings};
 use ha::{Instant, MemberName, Record, View};
 use postgres::upgrade::{self, DataObstacle, Trial, VolumeFitness};
 
-use crate::member::context::Context;
+use super::UpgradeContext;
+use crate::member::Member;
 use crate::peers::peer_presence::is_present;
 
 /// What the stop, the standbys' linking, the commit and the start add to `pg_upgrade` on an idle machine.
@@ -94,10 +95,10 @@ pub(super) fn of_error(error: &anyhow::Error) -> UpgradeObstacle {
     )
 }
 
-pub(super) async fn of_replication(context: &Context) -> Vec<UpgradeObstacle> {
+pub(super) async fn of_replication(member: &Member) -> Vec<UpgradeObstacle> {
     let search = async {
-        let major = context.server.binaries()?.major();
-        anyhow::Ok(upgrade::replication_obstacles(&context.server.layout, major).await?)
+        let major = member.server.binaries()?.major();
+        anyhow::Ok(upgrade::replication_obstacles(&member.server.layout, major).await?)
     };
     match Box::pin(search).await {
         Ok(found) => found.iter().map(of_data).collect(),
@@ -106,7 +107,7 @@ pub(super) async fn of_replication(context: &Context) -> Vec<UpgradeObstacle> {
 }
 
 /// The obstacles in the two images of this pod. A trial needs both.
-pub(super) fn of_own_images(context: &Context, wanted: &UpgradeSettings) -> Vec<UpgradeObstacle> {
+pub(super) fn of_own_images(context: &UpgradeContext, wanted: &UpgradeSettings) -> Vec<UpgradeObstacle> {
     let (name, to) = (context.config.member(), wanted.to);
     let next = match context.upgrade.get().next_major {
         Some(Err(why)) => Some(UpgradeObstacle::new(ObstacleCode::Member, format!("{name}: {why}"))),
@@ -156,7 +157,7 @@ pub(super) fn of_members(view: &View, record: &Record, now: Instant) -> Vec<Upgr
 }
 
 /// The obstacles in the volumes of the other electable members. The trial tests the leader's.
-pub(super) fn of_volumes(context: &Context, catalog_bytes: u64) -> Vec<UpgradeObstacle> {
+pub(super) fn of_volumes(context: &UpgradeContext, catalog_bytes: u64) -> Vec<UpgradeObstacle> {
     let (standbys, notes) = (context.upgrade.get().standbys, context.channel.notes());
     standbys
         .iter()

@@ -9,16 +9,16 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use postgres::{Layout, upgrade};
 
+use super::UpgradeContext;
 use super::{continuity, pause_clock};
 use crate::clock;
-use crate::member::context::Context;
 use crate::supervisor::next_container::ProgramsEnded;
 
 /// The removal of the old directory would compete with the start of PostgreSQL, for which clients wait.
 const REMOVAL_DELAY: Duration = Duration::from_secs(5);
 
 /// Makes the converted directory the data directory, after the upgrade to `new_system_identifier` was committed.
-pub(crate) async fn adopt(context: &Context, new_system_identifier: u64) -> anyhow::Result<()> {
+pub(crate) async fn adopt(context: &UpgradeContext, new_system_identifier: u64) -> anyhow::Result<()> {
     let server = &context.server;
     let _directory_lock = context.upgrade.directory.lock().await;
     let _programs_ended = end_upgrade_programs(context).await?;
@@ -58,7 +58,7 @@ pub(super) async fn remove_former_directory(layout: Layout) {
 
 /// Makes the old directory usable again, whose control file `pg_upgrade` has renamed. The converted directory
 /// stays, because the write that commits the upgrade may still reach the record.
-pub(crate) async fn revert(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn revert(context: &UpgradeContext) -> anyhow::Result<()> {
     let layout = &context.server.layout;
     // Standbys can no longer fetch the converted catalog.
     context.channel.offer_archive(None);
@@ -73,7 +73,7 @@ pub(crate) async fn revert(context: &Context) -> anyhow::Result<()> {
 }
 
 /// Removes the converted directory of an attempt that was given up.
-pub(crate) async fn discard_conversion(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn discard_conversion(context: &UpgradeContext) -> anyhow::Result<()> {
     let _directory_lock = context.upgrade.directory.lock().await;
     // The directory may hold the only usable data if its upgrade is committed, or still can be (S6).
     let record = context.promise.get().last_record.context("no record is stored")?;
@@ -88,7 +88,7 @@ pub(crate) async fn discard_conversion(context: &Context) -> anyhow::Result<()> 
 
 /// Removes what a trial run or an unfinished conversion has left. A directory with a marker stays, because only
 /// the protocol knows whether it is needed, and then orders [`discard_conversion`].
-pub(super) async fn remove_leftovers(context: &Context) -> anyhow::Result<()> {
+pub(super) async fn remove_leftovers(context: &UpgradeContext) -> anyhow::Result<()> {
     let _directory_lock = context.upgrade.directory.lock().await;
     let layout = &context.server.layout;
     let searched = layout.clone();
@@ -101,7 +101,7 @@ pub(super) async fn remove_leftovers(context: &Context) -> anyhow::Result<()> {
 }
 
 /// The caller holds the directory's lock.
-async fn discard_directory(context: &Context) -> anyhow::Result<()> {
+async fn discard_directory(context: &UpgradeContext) -> anyhow::Result<()> {
     let layout = &context.server.layout;
     // The catalog that standbys fetch and the trial run's result both refer to files that are removed here.
     context.channel.offer_archive(None);
@@ -113,6 +113,6 @@ async fn discard_directory(context: &Context) -> anyhow::Result<()> {
 
 /// Waits until `pg_upgrade` and its servers are gone, because they could still write to both directories. They
 /// run partly in the container `next`, and can outlive an agent. None starts until the result is dropped.
-async fn end_upgrade_programs(context: &Context) -> anyhow::Result<ProgramsEnded> {
+async fn end_upgrade_programs(context: &UpgradeContext) -> anyhow::Result<ProgramsEnded> {
     Ok(context.upgrade.next.end_programs(&context.server.postmaster).await?)
 }

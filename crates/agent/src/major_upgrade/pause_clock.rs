@@ -7,10 +7,10 @@ use std::path::PathBuf;
 
 use ha::Instant;
 
+use super::UpgradeContext;
 use super::millis;
 use crate::clock;
 use crate::configuration::agent_config::Directories;
-use crate::member::context::Context;
 
 fn path(places: &Directories, system_identifier: u64) -> PathBuf {
     places.tls.join(format!("paused-for-{system_identifier}"))
@@ -27,7 +27,7 @@ pub(super) fn load_start(places: &Directories, system_identifier: u64) -> Option
 }
 
 /// Call this when the leader has opened its gate.
-pub(crate) fn note_end(context: &Context) {
+pub(crate) fn note_end(context: &UpgradeContext) {
     context.upgrade.update(|state| {
         if let Some(pause) = state.paused_at.take().map(|began| clock::now().since(began)) {
             tracing::info!(millis = millis(pause), "the pause of the major upgrade is over");

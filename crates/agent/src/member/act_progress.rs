@@ -1,6 +1,6 @@
 //! Tracks the progress of long acts, such as a clone, for `/status`, the readiness message and the log.
 //!
-//! While the agent waits for PostgreSQL's processes, `Context::sample_server_work` measures their progress
+//! While the agent waits for PostgreSQL's processes, `Member::sample_server_work` measures their progress
 //! and records it here. The agent also uses these measurements to detect stalls.
 
 use std::time::Duration;

@@ -3,8 +3,8 @@
 use ha::site::{CopyState, SiteOrders};
 use ha::{Announcement, Condition, Instant, Postgres, View};
 
+use super::SiteContext;
 use super::promotion;
-use crate::member::context::Context;
 use crate::peers::peer_presence::is_present;
 use crate::peers::site_reporter::is_reporter;
 
@@ -19,7 +19,7 @@ pub(super) struct Duties {
 }
 
 /// Whether the partner reports that it prepares a switchover. Only the reporter reads that regularly.
-pub(crate) fn is_partner_switching(context: &Context) -> bool {
+pub(crate) fn is_partner_switching(context: &SiteContext) -> bool {
     context.site.duties.borrow().is_reporter
         && context.protocol.last_known_record().is_some_and(|record| {
             context
@@ -34,7 +34,7 @@ pub(crate) fn is_partner_switching(context: &Context) -> bool {
 
 /// Passes a decision on to the tasks, with what this member and its peers have announced.
 pub(crate) fn assign_duties(
-    context: &Context,
+    context: &SiteContext,
     view: &View,
     orders: SiteOrders,
     own: &Announcement,
@@ -63,7 +63,7 @@ pub(crate) fn assign_duties(
 }
 
 /// Sums up the members for the site's report. Only one that leads or could take over gives it a position.
-fn note_measurements(context: &Context, view: &View, members: &[&Announcement], is_switching: bool) {
+fn note_measurements(context: &SiteContext, view: &View, members: &[&Announcement], is_switching: bool) {
     let all = || members.iter().copied();
     let counts = |said: &&Announcement| {
         let can_take_over = view.settings.electable.contains(&said.member.name) && !said.volume.is_disabled();

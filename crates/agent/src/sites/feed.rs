@@ -20,9 +20,9 @@ use postgres::wal::timeline_history::History;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::SiteContext;
 use super::{SiteConfig, promotion};
-use crate::delayed::is_shadow;
-use crate::member::context::Context;
+use crate::member::Member;
 use feeder::{Cursor, Feeder};
 pub(super) use progress::FeedProgress;
 use store_feed::StoreFeed;
@@ -33,10 +33,10 @@ const MAX_SEGMENTS_AHEAD: u64 = 64;
 
 /// Runs `measuring`, which finds the end of the WAL, while no WAL is added.
 pub(crate) async fn without_feed<T>(
-    context: &Context,
+    context: &SiteContext,
     measuring: impl Future<Output = anyhow::Result<T>>,
 ) -> anyhow::Result<()> {
-    let _wal = context.site.wal.lock().await;
+    let _wal = context.wal_lock.lock().await;
     let promise = context.promise.get();
     let wal = context.server.layout.wal();
     let may_be_fed = promise
@@ -61,7 +61,7 @@ pub(crate) async fn without_feed<T>(
 }
 
 /// Whether the feed must wait for replay, so that the WAL does not fill the volume.
-pub(super) fn is_far_ahead(context: &Context, end: Position) -> bool {
+pub(super) fn is_far_ahead(context: &SiteContext, end: Position) -> bool {
     let replayed = context.site.measurements.borrow().replayed;
     replayed.zip(context.server.known_segment_size.get()).is_some_and(|(replayed, size)| {
         size.segment(end.lsn) >= size.segment(replayed.lsn) + MAX_SEGMENTS_AHEAD
@@ -69,13 +69,13 @@ pub(super) fn is_far_ahead(context: &Context, end: Position) -> bool {
 }
 
 /// Whether this run of PostgreSQL may still get the WAL of `start`. A seal or another tenure ends that.
-fn is_allowed(context: &Context, start: &StartNotice, run: u64) -> bool {
-    context.server.facts.get().run == run
-        && context.promise.get().fed_tenure().is_some_and(|it| it.start == *start)
+fn is_allowed(member: &Member, start: &StartNotice, run: u64) -> bool {
+    member.server.facts.get().run == run
+        && member.promise.get().fed_tenure().is_some_and(|it| it.start == *start)
 }
 
-pub(super) async fn keep_feeding(context: Arc<Context>, config: Arc<SiteConfig>) {
-    while !is_shadow(&context) {
+pub(super) async fn keep_feeding(context: Arc<SiteContext>, config: Arc<SiteConfig>) {
+    while !context.is_shadow() {
         sleep(TICK).await;
         let server = context.server.facts.get();
         let Some((notices, end)) = context.promise.get().fed_tenure().zip(server.end) else { continue };
@@ -104,7 +104,7 @@ pub(super) async fn keep_feeding(context: Arc<Context>, config: Arc<SiteConfig>)
 
 /// Returns when the end of the WAL must be measured again.
 async fn feed(
-    context: &Context,
+    context: &SiteContext,
     config: &SiteConfig,
     start: StartNotice,
     measured: Position,

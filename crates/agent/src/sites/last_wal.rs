@@ -16,10 +16,11 @@ use ha::{Lsn, Position, Timeline};
 use postgres::wal::archiver::is_marked_archived;
 use postgres::wal::{PAGE, zero_padding};
 
+use super::SiteContext;
 use super::archive::{Store, last_backup_in};
 use crate::backups::BackupContext;
 use crate::backups::wal::{history_files, own_wal::OwnWal};
-use crate::member::context::Context;
+use crate::member::Member;
 
 const PUSHES_AT_ONCE: usize = 4;
 
@@ -36,19 +37,19 @@ struct OwnArchive<'a> {
     listed: BTreeSet<String>,
 }
 
-pub(super) fn written_repositories(context: &Context) -> anyhow::Result<Vec<Repository>> {
-    let all: Vec<_> = context.settings()?.backup.iter().flat_map(api::Backup::written).cloned().collect();
+pub(super) fn written_repositories(member: &Member) -> anyhow::Result<Vec<Repository>> {
+    let all: Vec<_> = member.settings()?.backup.iter().flat_map(api::Backup::written).cloned().collect();
     ensure!(!all.is_empty(), "spec.backup has no repository to write to");
     Ok(all)
 }
 
-fn notice_of_copy(context: &Context) -> anyhow::Result<Box<StartNotice>> {
-    context.promise.get().site.copy.context("this member's data is from before spec.site")
+fn notice_of_copy(member: &Member) -> anyhow::Result<Box<StartNotice>> {
+    member.promise.get().site.copy.context("this member's data is from before spec.site")
 }
 
 /// Archives the finished segments in every repository, and keeps the rest for the end notice.
 /// PostgreSQL begins a new segment for its shutdown checkpoint, so all commits lie in finished ones (P23).
-pub(super) async fn archive_for_switchover(context: &Context, end: Position) -> anyhow::Result<()> {
+pub(super) async fn archive_for_switchover(context: &SiteContext, end: Position) -> anyhow::Result<()> {
     let all = written_repositories(context)?;
     let start = notice_of_copy(context)?;
     let size = context.server.segment_size().await?;
@@ -72,7 +73,7 @@ pub(super) async fn archive_for_switchover(context: &Context, end: Position) -> 
 
 /// Makes this copy's commits restorable before it is replaced. All repositories are tried at once and the
 /// first success counts, so one that is silent or has a gap holds nothing up.
-pub(super) async fn rescue(context: &Context, end: Position) -> anyhow::Result<()> {
+pub(super) async fn rescue(context: &SiteContext, end: Position) -> anyhow::Result<()> {
     let all = written_repositories(context)?;
     let start = notice_of_copy(context)?;
     let start = &*start;

@@ -14,12 +14,12 @@ use ha::Instant;
 use tokio::time::{sleep, timeout};
 
 use super::SiteConfig;
+use super::SiteContext;
 use super::archive::Store;
 use super::duties::Duties;
 use super::group::folder::Folder;
 use super::group::{Listing, StoreFacts};
 use crate::clock;
-use crate::member::context::Context;
 use look::{Look, LookDepth};
 
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ const SILENCE: Duration = Duration::from_secs(10);
 const TICK: Duration = Duration::from_millis(250);
 const STATUS: &str = "status";
 
-pub(super) async fn keep_exchanging(context: Arc<Context>, config: Arc<SiteConfig>, spec: Repository) {
+pub(super) async fn keep_exchanging(context: Arc<SiteContext>, config: Arc<SiteConfig>, spec: Repository) {
     let link = StoreLink { context: &context, config: &config, spec: &spec };
     tokio::join!(Box::pin(keep_looking(link)), Box::pin(publisher::keep_publishing(link)));
 }
@@ -40,7 +40,7 @@ pub(super) async fn keep_exchanging(context: Arc<Context>, config: Arc<SiteConfi
 /// What the reader and the writer of one store share.
 #[derive(Clone, Copy)]
 struct StoreLink<'a> {
-    context: &'a Context,
+    context: &'a SiteContext,
     config: &'a SiteConfig,
     spec: &'a Repository,
 }

@@ -10,10 +10,10 @@ use ha::site::{CatchUp, CatchUpStep, Feed, PromotionFigures};
 use postgres::replication::spool::replay;
 use tokio::time::{sleep, timeout};
 
+use super::SiteContext;
 use super::archive::surveys::{Extent, Surveys};
 use super::{SiteFacts, feed, restore};
 use crate::clock;
-use crate::member::context::Context;
 use offers::{Comparison, OwnCopy};
 
 const TICK: Duration = Duration::from_secs(1);
@@ -21,7 +21,7 @@ const TICK: Duration = Duration::from_secs(1);
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Compares the surveys with the copy as it is now. `None` unless a promotion is pending.
-pub(super) fn view(context: &Context, facts: &SiteFacts) -> Option<CatchUp> {
+pub(super) fn view(context: &SiteContext, facts: &SiteFacts) -> Option<CatchUp> {
     let surveys = facts.surveys.as_ref()?;
     let since = surveys.question.requested_at?;
     let promise = context.promise.get();
@@ -51,12 +51,12 @@ pub(super) fn view(context: &Context, facts: &SiteFacts) -> Option<CatchUp> {
 
 /// Whether replay has yet to reach the timeline that was fed last. It can hang at the switch until the feed
 /// restarts the server, so no seal may end the feed before that.
-fn awaits_switch(context: &Context, feed: Feed) -> bool {
+fn awaits_switch(context: &SiteContext, feed: Feed) -> bool {
     let replayed = context.site.measurements.borrow().replayed;
     matches!(feed, Feed::Running { end } if replayed.is_some_and(|it| it.timeline < end.timeline))
 }
 
-fn figures(context: &Context, facts: &SiteFacts, surveys: &Surveys) -> PromotionFigures {
+fn figures(context: &SiteContext, facts: &SiteFacts, surveys: &Surveys) -> PromotionFigures {
     let last_segments = surveys.stores.values().filter_map(|survey| match &survey.extent {
         Extent::Until(last) => Some(last),
         Extent::Unknown | Extent::Empty => None,
@@ -83,7 +83,7 @@ fn figures(context: &Context, facts: &SiteFacts, surveys: &Surveys) -> Promotion
 }
 
 /// Measures replay during a promotion. Time that is spent waiting for a store never counts as a stall.
-pub(super) async fn watch_replay(context: Arc<Context>) {
+pub(super) async fn watch_replay(context: Arc<SiteContext>) {
     let mut stalled_for = Duration::ZERO;
     let mut last_replayed = None;
     loop {
@@ -104,7 +104,7 @@ pub(super) async fn watch_replay(context: Arc<Context>) {
     }
 }
 
-fn waits_for_server(context: &Context) -> bool {
+fn waits_for_server(context: &SiteContext) -> bool {
     let orders = context.site.duties.borrow().orders;
     let feed = context.site.facts.borrow().feed;
     let is_fetching = matches!(feed, Feed::Running { end } if !feed::is_far_ahead(context, end))
@@ -115,7 +115,7 @@ fn waits_for_server(context: &Context) -> bool {
 
 /// Notes for a pending promotion which time the copy has reached. A server that does not answer changes
 /// nothing.
-pub(super) async fn note_replayed_time(context: &Context) {
+pub(super) async fn note_replayed_time(context: &SiteContext) {
     if context.site.duties.borrow().orders.catch_up.is_none() {
         return;
     }

@@ -23,9 +23,10 @@ use postgres::Layout;
 use postgres::replication::spool::replay;
 use serde::{Deserialize, Serialize};
 
+use super::SiteContext;
 use super::{SiteConfig, status};
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::routes::apply_status;
 pub(super) use directories::DirectoryListings;
 use warnings::Outlook;
@@ -100,7 +101,7 @@ pub(super) struct Measurements {
 }
 
 /// Returns this site's report, or `None` until the stored record has a tenure.
-pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteReport> {
+pub(super) fn compose(context: &SiteContext, config: &SiteConfig) -> Option<SiteReport> {
     let record = context.promise.get().last_record?;
     let settings = context.settings().ok()?;
     let start = record.start_notice()?;
@@ -147,7 +148,7 @@ pub(super) fn compose(context: &Context, config: &SiteConfig) -> Option<SiteRepo
     })
 }
 
-pub(super) fn describe(context: &Context, config: &SiteConfig) -> Option<SiteStatus> {
+pub(super) fn describe(context: &SiteContext, config: &SiteConfig) -> Option<SiteStatus> {
     let record = context.protocol.last_known_record()?;
     let own = compose(context, config);
     let facts = context.site.facts.borrow();
@@ -176,7 +177,7 @@ pub(super) async fn has_served_lately(layout: &Layout) -> bool {
 }
 
 /// The checks run beside the writes, so that a silent store does not freeze the status.
-pub(super) async fn keep_reporting(context: Arc<Context>, config: Arc<SiteConfig>) {
+pub(super) async fn keep_reporting(context: Arc<SiteContext>, config: Arc<SiteConfig>) {
     tokio::join!(
         Box::pin(keep_writing_status(&context, &config)),
         Box::pin(warnings::keep_checking(&context, &config)),
@@ -184,13 +185,13 @@ pub(super) async fn keep_reporting(context: Arc<Context>, config: Arc<SiteConfig
     );
 }
 
-async fn keep_writing_status(context: &Context, config: &SiteConfig) {
+async fn keep_writing_status(context: &SiteContext, config: &SiteConfig) {
     let mut samples = VecDeque::new();
     let mut written: Option<(Instant, SiteStatus)> = None;
     loop {
         tokio::time::sleep(TICK).await;
         let is_reporter = context.site.duties.borrow().is_reporter;
-        let measured = if super::is_standby_site(context) {
+        let measured = if context.is_standby_site() {
             samples.clear();
             measure_replay(context, is_reporter).await
         } else {
@@ -228,7 +229,7 @@ fn is_write_due(old: &SiteStatus, new: &SiteStatus, age: Duration) -> bool {
         || (old != new && age >= FIGURES_INTERVAL)
 }
 
-async fn measure_replay(context: &Context, is_reporter: bool) -> anyhow::Result<()> {
+async fn measure_replay(context: &SiteContext, is_reporter: bool) -> anyhow::Result<()> {
     let measurements = &context.site.measurements;
     measurements.send_modify(|it| it.due = None);
     if !is_reporter || !context.promise.get().has_whole_copy() {
@@ -243,7 +244,7 @@ async fn measure_replay(context: &Context, is_reporter: bool) -> anyhow::Result<
 
 /// Every member samples the leader's position, so that a failover does not forget how far the partner should
 /// be.
-async fn sample_leader(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>) -> anyhow::Result<()> {
+async fn sample_leader(context: &SiteContext, samples: &mut VecDeque<(Instant, Lsn)>) -> anyhow::Result<()> {
     let measured = *context.site.measurements.borrow();
     let now = clock::now();
     if let Some(position) = measured.position.filter(|_| measured.serves)
@@ -260,9 +261,9 @@ async fn sample_leader(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>
     Ok(())
 }
 
-async fn write_status(context: &Context, site: SiteStatus) -> anyhow::Result<()> {
-    let settings = context.settings()?;
+async fn write_status(member: &Member, site: SiteStatus) -> anyhow::Result<()> {
+    let settings = member.settings()?;
     let status = PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() };
     let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
-    apply_status(&context.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
+    apply_status(&member.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
 }

@@ -13,12 +13,13 @@ use postgres::Layout;
 use postgres::command::{basebackup::install_clone, rewind};
 use postgres::files::off_thread;
 
+use super::SiteContext;
 use super::{SiteConfig, SiteFacts};
 use crate::acts::repair::clone::remove_unfinished;
 use crate::acts::stop::stop_postgres;
 use crate::backups::major_upgrade::forget_old_archive;
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 use choice::{BackupChoice, ChosenBackup, CopyEnd};
 use download::Download;
 
@@ -26,11 +27,11 @@ use download::Download;
 const ANSWER_PATIENCE: Duration = Duration::from_secs(5);
 
 /// `None` without a whole copy, and until its end has been measured.
-pub(super) fn copy_end(context: &Context, facts: &SiteFacts) -> Option<CopyEnd> {
-    let promise = context.promise.get();
+pub(super) fn copy_end(member: &Member, facts: &SiteFacts) -> Option<CopyEnd> {
+    let promise = member.promise.get();
     let tenure = promise.tenure().filter(|_| promise.has_whole_copy())?.clone();
-    let size = *context.server.known_segment_size.get()?;
-    let measured = context.server.facts.get().end;
+    let size = *member.server.known_segment_size.get()?;
+    let measured = member.server.facts.get().end;
     if let Some(end) = measured.filter(|_| promise.damaged_wal_end.is_some()) {
         // What was fed beyond a damaged record on this volume cannot be replayed.
         return Some(CopyEnd { tenure, end, size });
@@ -47,34 +48,32 @@ pub(super) fn copy_end(context: &Context, facts: &SiteFacts) -> Option<CopyEnd> 
 }
 
 /// Returns false if the copy gets no WAL of `source` even if its end fits. Then any backup may lead further.
-pub(super) fn may_be_fed(context: &Context, source: &StartNotice) -> bool {
-    let promise = context.promise.get();
+pub(super) fn may_be_fed(member: &Member, source: &StartNotice) -> bool {
+    let promise = member.promise.get();
     // After the partner's upgrade, only the tenure that was upgraded is still fed.
-    let is_upgraded =
-        context.protocol.last_known_record().is_some_and(|it| it.start_notice() != Some(source));
+    let is_upgraded = member.protocol.last_known_record().is_some_and(|it| it.start_notice() != Some(source));
     (!is_upgraded || promise.fed_tenure().is_some()) && !promise.is_stranded_by_damage(source)
 }
 
 /// The backup that a restore would take now. A member without a copy has nothing to lose, and never gives up.
-fn choose_backup(context: &Context, facts: &SiteFacts) -> Option<ChosenBackup> {
+fn choose_backup(member: &Member, facts: &SiteFacts) -> Option<ChosenBackup> {
     let surveys = facts.surveys.as_ref()?;
     // Any backup replaces a copy that is merely damaged.
     let is_stuck = facts.feed == Feed::Lost || surveys.question.requested_at.is_some();
-    let stuck =
-        copy_end(context, facts).filter(|_| is_stuck && may_be_fed(context, &surveys.question.source));
+    let stuck = copy_end(member, facts).filter(|_| is_stuck && may_be_fed(member, &surveys.question.source));
     let choice = BackupChoice { surveys, failed: &facts.failed_backups, stuck: stuck.as_ref() };
-    if context.promise.get().has_whole_copy() { choice.promising(clock::now()) } else { choice.best() }
+    if member.promise.get().has_whole_copy() { choice.promising(clock::now()) } else { choice.best() }
 }
 
 /// Whether a store has a backup from which this member could follow the record's tenure.
-pub(super) fn has_backup(context: &Context, facts: &SiteFacts, record: &Record) -> bool {
+pub(super) fn has_backup(member: &Member, facts: &SiteFacts, record: &Record) -> bool {
     let mut surveys = facts.surveys.iter().flat_map(|it| it.stores.values());
     surveys.all(|it| it.contents.is_some() || clock::now().since(it.heard_at) >= ANSWER_PATIENCE)
-        && choose_backup(context, facts).is_some_and(|it| record.start_notice() == Some(&it.source))
+        && choose_backup(member, facts).is_some_and(|it| record.start_notice() == Some(&it.source))
 }
 
 /// Restores over the data directory, which saves the download of unchanged files, but gives up the copy.
-pub(super) async fn restore_copy(context: &Context, start: StartNotice) -> anyhow::Result<()> {
+pub(super) async fn restore_copy(context: &SiteContext, start: StartNotice) -> anyhow::Result<()> {
     let chosen = choose_backup(context, &context.site.facts.borrow()).filter(|it| it.source == start);
     let _turn = context.site.restoring.lock().await;
     if let Some(source) = staging::interrupted_exchange(context).await? {
@@ -120,7 +119,7 @@ async fn make_data_unfinished(layout: &Layout) -> anyhow::Result<()> {
 }
 
 /// Notes that the data directory is a new copy, which follows the tenure of `start`.
-async fn adopt_copy(context: &Context, start: StartNotice) -> anyhow::Result<()> {
+async fn adopt_copy(context: &SiteContext, start: StartNotice) -> anyhow::Result<()> {
     context.server.faults.wal.forget();
     context.site.update(|facts| {
         facts.fed = None;

@@ -1,5 +1,6 @@
 //! The state through which the main loop, the tasks and the acts of a site tell each other what they know.
 
+use std::ops::Deref;
 use std::sync::Arc;
 
 use ha::site::{Feed, Preparation, Rescued};
@@ -10,15 +11,48 @@ use super::duties::Duties;
 use super::group::Group;
 use super::report::Measurements;
 use super::{archive, feed, promotion, report, restore};
+use crate::member::Member;
 use crate::member::act_progress::ActProgress;
 
+/// The member together with the state of its site.
+pub(crate) struct SiteContext {
+    member: Arc<Member>,
+    pub(super) site: SharedSite,
+}
+
+impl SiteContext {
+    pub(crate) fn new(member: Arc<Member>) -> Self {
+        Self { site: SharedSite::default(), member }
+    }
+
+    pub(crate) fn subscribe(&self) -> watch::Receiver<SiteFacts> {
+        self.site.facts.subscribe()
+    }
+
+    /// Whether this run of PostgreSQL must end, because it cannot replay what it is fed.
+    pub(crate) fn needs_restart(&self, run: u64) -> bool {
+        self.site.facts.borrow().run_to_end == Some(run)
+    }
+
+    /// Whether a takeover waits for this member's replay.
+    pub(crate) fn awaits_replay(&self) -> bool {
+        self.site.duties.borrow().orders.unblocks_replay
+    }
+}
+
+impl Deref for SiteContext {
+    type Target = Member;
+
+    fn deref(&self) -> &Member {
+        &self.member
+    }
+}
+
 #[derive(Default)]
-pub(crate) struct SharedSite {
+pub(super) struct SharedSite {
     pub(super) facts: watch::Sender<SiteFacts>,
     pub(super) duties: watch::Sender<Duties>,
     pub(super) measurements: watch::Sender<Measurements>,
-    /// This lock is held while WAL is added to `pg_wal`, and while its end is measured or relied on.
-    pub(crate) wal: Arc<Mutex<()>>,
     /// This lock is held while a backup is restored, and while a staged copy is installed or removed.
     pub(super) restoring: Mutex<()>,
     pub(super) staging_progress: ActProgress,
@@ -51,20 +85,6 @@ pub(crate) struct SiteFacts {
 }
 
 impl SharedSite {
-    pub(crate) fn subscribe(&self) -> watch::Receiver<SiteFacts> {
-        self.facts.subscribe()
-    }
-
-    /// Whether this run of PostgreSQL must end, because it cannot replay what it is fed.
-    pub(crate) fn needs_restart(&self, run: u64) -> bool {
-        self.facts.borrow().run_to_end == Some(run)
-    }
-
-    /// Whether a takeover waits for this member's replay.
-    pub(crate) fn awaits_replay(&self) -> bool {
-        self.duties.borrow().orders.unblocks_replay
-    }
-
     /// Changes the facts, and wakes the main loop.
     pub(super) fn update(&self, change: impl FnOnce(&mut SiteFacts)) {
         self.facts.send_modify(change);

@@ -14,12 +14,12 @@ use postgres::failover::promote::switch_segment;
 use postgres::wal::SegmentSize;
 use tokio::time::{sleep, timeout};
 
+use super::SiteContext;
 use super::last_wal::written_repositories;
 use super::status::{WAY_OUT, find_shared_name};
 use super::{SiteConfig, report};
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::clock;
-use crate::member::context::Context;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The reports that follow an earlier switchover or failover need this long.
@@ -33,7 +33,7 @@ const STATUS_DELAY: Duration = Duration::from_secs(2);
 const SWITCH_INTERVAL: Duration = Duration::from_secs(10);
 const MAX_SWITCHES: u32 = 30;
 
-pub(super) async fn prepare_when_asked(context: Arc<Context>, config: Arc<SiteConfig>) {
+pub(super) async fn prepare_when_asked(context: Arc<SiteContext>, config: Arc<SiteConfig>) {
     let mut duties = context.site.duties.subscribe();
     loop {
         let Some(epoch) = duties
@@ -64,7 +64,7 @@ pub(super) async fn prepare_when_asked(context: Arc<Context>, config: Arc<SiteCo
     }
 }
 
-async fn prepare(context: &Context, config: &SiteConfig) -> anyhow::Result<Preparation> {
+async fn prepare(context: &SiteContext, config: &SiteConfig) -> anyhow::Result<Preparation> {
     context.site.update(|facts| facts.group.refusal = None);
     let repositories = written_repositories(context)?;
     let checks =
@@ -94,7 +94,7 @@ async fn prepare(context: &Context, config: &SiteConfig) -> anyhow::Result<Prepa
     Ok(refuse(context, refusal, cause).await)
 }
 
-async fn refuse(context: &Context, refusal: SiteRefusal, cause: Option<String>) -> Preparation {
+async fn refuse(context: &SiteContext, refusal: SiteRefusal, cause: Option<String>) -> Preparation {
     context.site.update(|facts| facts.group.refusal = cause.map(|cause| (clock::now(), cause)));
     sleep(STATUS_DELAY).await;
     Preparation::Refused(refusal)
@@ -121,7 +121,7 @@ impl SwitchoverHindrance {
 }
 
 struct SwitchoverChecks<'a> {
-    context: &'a Context,
+    context: &'a SiteContext,
     config: &'a SiteConfig,
     /// All that get the last WAL, also those that the partner does not read.
     repositories: Vec<Repository>,

@@ -7,10 +7,10 @@ use api::site::Site;
 use ha::site::Feed;
 use tokio::task::JoinSet;
 
+use super::SiteContext;
 use super::group::Group;
 use super::{archive, feed, listing, promotion, report, restore, switchover};
 use crate::configuration::cluster_config::ClusterConfig;
-use crate::member::context::Context;
 
 /// The part of the settings that the tasks rely on. They restart when it changes.
 #[derive(PartialEq)]
@@ -34,14 +34,14 @@ impl SiteConfig {
     }
 }
 
-pub(crate) async fn start(context: &Arc<Context>) {
+pub(crate) async fn start(context: &Arc<SiteContext>) {
     let served_lately = report::has_served_lately(&context.server.layout).await;
     context.site.update(|facts| facts.served_lately = served_lately);
     tokio::spawn(supervise_tasks(Arc::clone(context)));
 }
 
 /// Keeps the tasks running while the settings name a site.
-async fn supervise_tasks(context: Arc<Context>) {
+async fn supervise_tasks(context: Arc<SiteContext>) {
     let mut changes = context.cluster_config.subscribe();
     loop {
         let wanted = SiteConfig::of(&changes.borrow_and_update()).map(Arc::new);
@@ -58,7 +58,7 @@ async fn supervise_tasks(context: Arc<Context>) {
     }
 }
 
-fn spawn_tasks(context: &Arc<Context>, config: &Arc<SiteConfig>) -> JoinSet<()> {
+fn spawn_tasks(context: &Arc<SiteContext>, config: &Arc<SiteConfig>) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for store in &config.stores {
         tasks.spawn(listing::keep_exchanging(Arc::clone(context), Arc::clone(config), store.clone()));

@@ -5,12 +5,12 @@ use api::site::{SiteOrder, SiteRemoval};
 use ha::site::{Departure, SiteRequest, SiteRequestKind, SiteView};
 use ha::{Epoch, Instant, Postgres, Record, View};
 
+use super::SiteContext;
 use super::group::{Group, StoreFacts};
 use super::report::TOLERATED_LAG;
 use super::{promotion, restore};
-use crate::member::context::Context;
 
-pub(crate) fn add_to_view(context: &Context, wanted: &MemberSettings, view: &mut View) {
+pub(crate) fn add_to_view(context: &SiteContext, wanted: &MemberSettings, view: &mut View) {
     let Some(spec) = &wanted.site else { return };
     if let Postgres::Standby(standby) = &mut view.postgres {
         // The feed may have added WAL since the probe.

@@ -15,7 +15,7 @@ use postgres::catalog::collations::CollationSurvey;
 use postgres::command::stall::pause_after;
 
 use super::{CollationNote, extensions, refusal};
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::peers::MemberNotes;
 use crate::routes::apply_status;
 
@@ -27,19 +27,19 @@ const SHORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The image cannot change while the agent runs, but another collation can come into use.
 const LONG_INTERVAL: Duration = Duration::from_mins(15);
 
-pub(crate) async fn monitor_collations(context: Arc<Context>) {
+pub(crate) async fn monitor_collations(member: Arc<Member>) {
     loop {
-        let facts = context.server.facts.get();
+        let facts = member.server.facts.get();
         let serves = facts.gate == Gate::Open && facts.primary_started.or(facts.standby_started).is_some();
-        let mix = mixed_processors(&context.channel.notes());
-        let pause = if let Some(refused) = refusal(&context) {
-            if let Err(error) = report_refusal(&context, refused).await {
+        let mix = mixed_processors(&member.channel.notes());
+        let pause = if let Some(refused) = refusal(&member) {
+            if let Err(error) = report_refusal(&member, refused).await {
                 tracing::warn!(error = format!("{error:#}"), "the refused image is not in the status yet");
             }
             REFUSAL_INTERVAL
-        } else if serves && !context.image_check.is_pending() {
+        } else if serves && !member.image_check.is_pending() {
             let began = Instant::now();
-            let least = compare_with_catalog(&context, mix.as_deref()).await.unwrap_or_else(|error| {
+            let least = compare_with_catalog(&member, mix.as_deref()).await.unwrap_or_else(|error| {
                 tracing::info!(error = format!("{error:#}"), "the collations could not be checked");
                 SHORT_INTERVAL
             });
@@ -48,7 +48,7 @@ pub(crate) async fn monitor_collations(context: Arc<Context>) {
             POLL_INTERVAL
         };
         let mix_changes = async {
-            while mixed_processors(&context.channel.notes()) == mix {
+            while mixed_processors(&member.channel.notes()) == mix {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
@@ -64,14 +64,14 @@ fn mixed_processors(peers: &BTreeMap<MemberName, MemberNotes>) -> Option<String>
 }
 
 /// The member writes this itself, because there may be no leader.
-async fn report_refusal(context: &Context, refused: &RefusedImage) -> anyhow::Result<()> {
+async fn report_refusal(member: &Member, refused: &RefusedImage) -> anyhow::Result<()> {
     let status = PostgresClusterStatus {
         last_refused_image: Some(refused.clone()),
         ..PostgresClusterStatus::default()
     };
-    let settings = context.settings()?;
+    let settings = member.settings()?;
     let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
-    apply_status(&context.calls, FieldManager::IMAGE_STATUS, (namespace, name, uid), &status).await
+    apply_status(&member.calls, FieldManager::IMAGE_STATUS, (namespace, name, uid), &status).await
 }
 
 /// Names a database that would hold the next image up, while the member still serves.
@@ -81,8 +81,8 @@ fn describe_unreadable(survey: &CollationSurvey) -> Option<String> {
 }
 
 /// Returns the time until the next comparison.
-async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::Result<Duration> {
-    let layout = &context.server.layout;
+async fn compare_with_catalog(member: &Member, mix: Option<&str>) -> anyhow::Result<Duration> {
+    let layout = &member.server.layout;
     let survey = CollationSurvey::read(layout).await?;
     let (change, is_complete) = (survey.change_from_catalog(), survey.unread.is_none());
     let unportable = mix.zip(survey.unportable_indexes());
@@ -91,10 +91,10 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
     let cause =
         change.as_ref().map(ToString::to_string).or(unportable).or_else(|| describe_unreadable(&survey));
     let warning = cause.as_ref().map(|cause| format!("{cause}; follow docs/reference/collations.md"));
-    let is_news = warning.as_deref() != context.findings.get().warnings.message(Reason::CollationsDiffer);
+    let is_news = warning.as_deref() != member.findings.get().warnings.message(Reason::CollationsDiffer);
     if (is_complete || warning.is_some()) && is_news {
         tracing::info!(?change, "compared the collations with the catalog");
-        context.findings.set(Reason::CollationsDiffer, warning);
+        member.findings.set(Reason::CollationsDiffer, warning);
     }
     let note = CollationNote::load(layout).await;
     let mut versions = note.versions.clone();
@@ -102,11 +102,11 @@ async fn compare_with_catalog(context: &Context, mix: Option<&str>) -> anyhow::R
         versions.clear();
     }
     versions.extend(survey.unrecorded_versions());
-    let platform = Some(context.image_check.platform.clone());
+    let platform = Some(member.image_check.platform.clone());
     if versions != note.versions || platform != note.platform {
         CollationNote { versions, platform, ..note }.store(layout).await?;
     }
-    extensions::note_modules(&context.server).await?;
+    extensions::note_modules(&member.server).await?;
     match survey.unread {
         Some((database, error)) => Err(anyhow::Error::new(error).context(format!("database {database}"))),
         None => Ok(if cause.is_some() { SHORT_INTERVAL } else { LONG_INTERVAL }),

@@ -12,7 +12,7 @@ use postgres::catalog::collations::CollationSurvey;
 
 use super::{CollationNote, is_accepted};
 use crate::acts::stop;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// How the file names of the C library and of ICU begin.
 const LIBRARIES: [&str; 4] = ["libc.so.", "libc-2.", "ld-musl-", "libicui18n.so."];
@@ -39,9 +39,9 @@ fn size_of_libraries(directory: &Path) -> u64 {
 
 /// Stops PostgreSQL if indexes can miss rows with these libraries. Unlike in a roll-out, no previous image takes
 /// over, so a database that cannot be read refuses nothing. The monitor updates the note once the member serves.
-pub(super) async fn check(context: &Context) -> anyhow::Result<()> {
-    let (layout, platform) = (&context.server.layout, &context.image_check.platform);
-    if is_accepted(context, platform) {
+pub(super) async fn check(member: &Member) -> anyhow::Result<()> {
+    let (layout, platform) = (&member.server.layout, &member.image_check.platform);
+    if is_accepted(member, platform) {
         return Ok(());
     }
     let survey = CollationSurvey::read(layout).await.context("the image's collations cannot be checked")?;
@@ -50,10 +50,10 @@ pub(super) async fn check(context: &Context) -> anyhow::Result<()> {
         "{harm}; to serve anyway, set spec.update.acceptCollationChangeOf to {platform}, and then follow \
          docs/reference/collations.md"
     );
-    let pod_uid = context.config.pod_uid.clone();
+    let pod_uid = member.config.pod_uid.clone();
     let refused = RefusedImage { image: platform.clone(), pod_uid, message: message.clone() };
-    context.image_check.refusal.get_or_init(|| refused);
-    stop::stop_postgres(context, StopMode::Fast).await?;
+    member.image_check.refusal.get_or_init(|| refused);
+    stop::stop_postgres(member, StopMode::Fast).await?;
     bail!(message)
 }
 

@@ -27,7 +27,7 @@ use crate::backups::directory_name::directory_of;
 use crate::backups::open;
 use crate::backups::reading::read_ahead::ReadAhead;
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::planted_history::remove_planted_history;
 
 /// A store that fails for this long counts as one that lacks the WAL.
@@ -40,27 +40,27 @@ const MAX_SEGMENTS_AHEAD: u64 = 64;
 const WORK: &str = "catching up from the WAL archive";
 
 /// See [`ha::View::may_fetch_wal`].
-pub(crate) fn may_help(context: &Context, wanted: &MemberSettings) -> bool {
+pub(crate) fn may_help(member: &Member, wanted: &MemberSettings) -> bool {
     wanted.backup.as_ref().is_some_and(|backup| backup.written().next().is_some())
-        && context.backups.archiving.is_installed()
-        && !context.server.facts.get().is_beyond_archive
+        && member.backups.archiving.is_installed()
+        && !member.server.facts.get().is_beyond_archive
 }
 
-pub(crate) async fn fetch_wal(context: &Context, from: &Upstream) -> anyhow::Result<()> {
-    let facts = context.server.facts.get();
+pub(crate) async fn fetch_wal(member: &Member, from: &Upstream) -> anyhow::Result<()> {
+    let facts = member.server.facts.get();
     let end = facts.end.context("the end of the WAL is not known")?;
-    let record = ensure_recorded_leader(context, from)?;
-    remove_planted_history(&context.server).await?;
-    promise_to_receive(context, from).await?;
-    let size = context.server.segment_size().await?;
-    let mut feed = Feed { context, from, record, size, run: facts.run, end, fed_at: clock::now() };
+    let record = ensure_recorded_leader(member, from)?;
+    remove_planted_history(&member.server).await?;
+    promise_to_receive(member, from).await?;
+    let size = member.server.segment_size().await?;
+    let mut feed = Feed { member, from, record, size, run: facts.run, end, fed_at: clock::now() };
     let outcome = feed.read_all_repositories().await;
     if !feed.is_allowed() {
         return outcome;
     }
     // The log ends with its last whole record, so each act begins with a segment that the one before has placed.
     let has_advanced = feed.end.lsn > facts.fed_until.unwrap_or(end.lsn).max(end.lsn);
-    context.server.facts.update(|facts| {
+    member.server.facts.update(|facts| {
         facts.fed_until = facts.fed_until.max(Some(feed.end.lsn));
         // The leader removes only what is archived or given up, so asking again would not help.
         facts.is_beyond_archive |= !has_advanced;
@@ -74,7 +74,7 @@ pub(crate) async fn fetch_wal(context: &Context, from: &Upstream) -> anyhow::Res
 }
 
 struct Feed<'a> {
-    context: &'a Context,
+    member: &'a Member,
     from: &'a Upstream,
     record: Record,
     size: SegmentSize,
@@ -93,7 +93,7 @@ enum Reached {
 impl Feed<'_> {
     async fn read_all_repositories(&mut self) -> anyhow::Result<()> {
         loop {
-            let settings = self.context.settings()?;
+            let settings = self.member.settings()?;
             let (before, mut problems, mut may_recover) = (self.end, Vec::new(), false);
             for repository in settings.backup.iter().flat_map(api::Backup::written) {
                 let name = &repository.name;
@@ -116,11 +116,11 @@ impl Feed<'_> {
     }
 
     async fn read(&mut self, settings: &MemberSettings, spec: &Repository) -> anyhow::Result<Reached> {
-        let context = self.context;
+        let member = self.member;
         let directory = directory_of(settings, &self.record).to_string();
-        let repository = open(&context.backups, spec, Some(&directory), "catch-up").await?;
-        let mut reader = ReadAhead::new(&repository, &context.server.layout.data(), self.size).await?;
-        let incoming = context.server.layout.wal().join("incoming");
+        let repository = open(&member.backups, spec, Some(&directory), "catch-up").await?;
+        let mut reader = ReadAhead::new(&repository, &member.server.layout.data(), self.size).await?;
+        let incoming = member.server.layout.wal().join("incoming");
         let mut history = History::first();
         if self.record.timeline > Timeline(1) {
             let file = timeline_history::file_name(self.record.timeline);
@@ -144,34 +144,34 @@ impl Feed<'_> {
 
     /// The middle of the leader's WAL, which it does not remove before the stream has begun.
     fn stream_begins(&self) -> Option<Lsn> {
-        let heard = self.context.channel.heard();
+        let heard = self.member.channel.heard();
         let said = &heard.get(&self.from.member.name)?.announcement;
         Some(Lsn(said.wal_begins?.0.midpoint(said.flushed?.0)))
     }
 
     /// How many segments may wait for replay.
     async fn affordable_lead(&self) -> anyhow::Result<u64> {
-        let free = VolumeSpace::measure(&self.context.server.layout).await?.free;
+        let free = VolumeSpace::measure(&self.member.server.layout).await?.free;
         Ok((free / 4 / self.size.bytes()).clamp(2, MAX_SEGMENTS_AHEAD))
     }
 
     fn is_allowed(&self) -> bool {
-        let facts = self.context.server.facts.get();
+        let facts = self.member.server.facts.get();
         facts.run == self.run
             && facts.upstream.is_none()
-            && self.context.server.postmaster.current_state().pid().is_some()
-            && self.context.promise.get().sealed_below <= self.from.epoch
-            && ensure_recorded_leader(self.context, self.from).is_ok()
+            && self.member.server.postmaster.current_state().pid().is_some()
+            && self.member.promise.get().sealed_below <= self.from.epoch
+            && ensure_recorded_leader(self.member, self.from).is_ok()
     }
 
     async fn place(&mut self, file: PathBuf, name: String, history: &History) -> anyhow::Result<()> {
-        let context = self.context;
+        let member = self.member;
         let (timeline, number) =
             self.size.parse_file_name(&name).ok_or_else(|| anyhow!("{name} is no segment"))?;
-        let lock = Arc::clone(&context.site.wal).lock_owned().await;
+        let lock = Arc::clone(&member.wal_lock).lock_owned().await;
         ensure!(self.is_allowed(), "the leader has changed, or PostgreSQL has stopped");
-        context.server.facts.update(|facts| facts.end = None);
-        let (wal, history) = (context.server.layout.wal(), history.up_to(timeline));
+        member.server.facts.update(|facts| facts.end = None);
+        let (wal, history) = (member.server.layout.wal(), history.up_to(timeline));
         // As in a stream, a timeline's history comes before its WAL. The lock goes with the work, which outlives a
         // cancelled act.
         let placing = move || {
@@ -190,7 +190,7 @@ impl Feed<'_> {
         loop {
             let replayed = self.replayed_segment().await?;
             if let Some(number) = replayed {
-                self.context.act_progress.note(
+                self.member.act_progress.note(
                     WORK,
                     number * self.size.bytes(),
                     self.stream_begins().map(|it| it.0),
@@ -206,14 +206,14 @@ impl Feed<'_> {
             } else if clock::now().since(moved_at) >= REPLAY_PATIENCE {
                 bail!("replay stands before {}", self.end);
             }
-            replay::wake(&self.context.server.layout, &self.context.config.cluster).await?;
+            replay::wake(&self.member.server.layout, &self.member.config.cluster).await?;
             sleep(POLL_INTERVAL).await;
         }
     }
 
     /// The process title also shows how far a long record has been read, and needs no session.
     async fn replayed_segment(&self) -> anyhow::Result<Option<u64>> {
-        let server = &self.context.server;
+        let server = &self.member.server;
         let read = replayed_segment(&server.layout, self.size).await?;
         let replayed = match server.session().await {
             Ok(session) => received_and_replayed(&session).await?.1,

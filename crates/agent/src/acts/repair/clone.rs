@@ -20,9 +20,9 @@ use postgres::wal::archiver;
 use super::clone_from_backup::{CloneSource, find_source, is_in_electorate, leader_position};
 use crate::acts::record_checks::{ensure_may_be_copied, ensure_still_leads};
 use crate::backups::reading::backup_files::measure;
-use crate::delayed;
+use crate::delayed::{self, ShadowContext};
 use crate::major_upgrade::continuity;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::member::futile_clones::{Circumstances, Futile};
 
 /// A clone fails after this long without progress. There is no total limit, because a clone may take a day.
@@ -31,84 +31,93 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// and a timeout would discard the copy.
 pub(crate) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
 
-pub(crate) async fn clone_to_empty_volume(context: &Context, from: &Upstream) -> anyhow::Result<()> {
-    ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    let record = ensure_still_leads(context, &from.member, from.epoch).await?;
-    let empty = match context.promise.get().bootstrap {
+pub(crate) async fn clone_to_empty_volume(
+    member: &Member,
+    shadow: &ShadowContext,
+    from: &Upstream,
+) -> anyhow::Result<()> {
+    ensure!(member.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
+    let record = ensure_still_leads(member, &from.member, from.epoch).await?;
+    let empty = match member.promise.get().bootstrap {
         Bootstrap::Empty => true,
         // This member began to initialize the cluster, but may have stopped before it created a directory.
-        Bootstrap::Unrecorded => !context.server.layout.finds_data().await,
+        Bootstrap::Unrecorded => !member.server.layout.finds_data().await,
         Bootstrap::Member => false,
     };
     ensure!(empty, "this volume is not empty");
     // Remove any leftover data directory. Nothing is lost: if this volume held a complete copy of the
     // database, `bootstrap` would say so, and the check above would have failed.
-    remove_replaced(&context.server.layout).await?;
-    delayed::discard_spool(context).await?;
-    let source = Box::pin(find_source(context, &record, from, 0)).await;
-    fetch_copy(context, &record, from, source.as_ref()).await?;
-    let identifier = check_system_identifier(context, &record).await?;
-    install_copy(context, &record, identifier).await
+    remove_replaced(&member.server.layout).await?;
+    delayed::discard_spool(shadow).await?;
+    let source = Box::pin(find_source(member, &record, from, 0)).await;
+    fetch_copy(member, &record, from, source.as_ref()).await?;
+    let identifier = check_system_identifier(member, &record).await?;
+    install_copy(member, &record, identifier).await
 }
 
 /// Replaces the data directory. `diverged` means that the old directory may hold WAL that the leader lacks.
 pub(crate) async fn replace_by_clone(
-    context: &Context,
+    member: &Member,
+    shadow: &ShadowContext,
     from: &Upstream,
     diverged: bool,
 ) -> anyhow::Result<()> {
-    ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    let mut record = ensure_replaceable(context, from).await?;
-    finish_interrupted_removal(&context.server.layout).await?;
-    let mut has_room = may_fit_second_copy(&context.server.layout).await?;
-    let old_tables = measure(context.server.layout.data().join("base")).await?;
-    let source = Box::pin(find_source(context, &record, from, old_tables)).await;
-    if source.as_ref().is_some_and(|source| source.comes_first(context)) {
+    ensure!(member.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
+    let mut record = ensure_replaceable(member, from).await?;
+    finish_interrupted_removal(&member.server.layout).await?;
+    let mut has_room = may_fit_second_copy(&member.server.layout).await?;
+    let old_tables = measure(member.server.layout.data().join("base")).await?;
+    let source = Box::pin(find_source(member, &record, from, old_tables)).await;
+    if source.as_ref().is_some_and(|source| source.comes_first(member)) {
         // The search may have taken a while, and a member that an electorate names must keep its log.
-        record = ensure_replaceable(context, from).await?;
-        ensure!(!is_in_electorate(&record, &context.member()), "commits depend on this copy again");
-        mark_unusable(context).await?;
-        keep_tables_for_restore(&context.server.layout).await?;
+        record = ensure_replaceable(member, from).await?;
+        ensure!(!is_in_electorate(&record, &member.id()), "commits depend on this copy again");
+        mark_unusable(member, shadow).await?;
+        keep_tables_for_restore(&member.server.layout).await?;
         has_room = false;
     }
     if !has_room {
         if source.is_none()
-            && let Err(futile @ Futile::TooSlow) = ensure_promising(context, from).await?
+            && let Err(futile @ Futile::TooSlow) = ensure_promising(member, from).await?
         {
             return Err(futile.into());
         }
-        remove_before_clone(context, &record, diverged).await?;
+        remove_before_clone(member, shadow, &record, diverged).await?;
     }
-    match fetch_copy(context, &record, from, source.as_ref()).await {
+    match fetch_copy(member, &record, from, source.as_ref()).await {
         Err(error) if has_room && (lacks_space(&error) || lacked_space_before(&error)) => {
             tracing::info!(%error, "the volume has no room for two copies: the older one is removed first");
             // The attempt may have taken hours, and the leader may have been lost meanwhile.
-            record = ensure_replaceable(context, from).await?;
-            remove_before_clone(context, &record, diverged).await?;
-            fetch_copy(context, &record, from, source.as_ref()).await?;
+            record = ensure_replaceable(member, from).await?;
+            remove_before_clone(member, shadow, &record, diverged).await?;
+            fetch_copy(member, &record, from, source.as_ref()).await?;
         }
         other => other?,
     }
-    let identifier = check_system_identifier(context, &record).await?;
-    remove_present_directory(context, diverged).await?;
-    install_copy(context, &record, identifier).await
+    let identifier = check_system_identifier(member, &record).await?;
+    remove_present_directory(member, shadow, diverged).await?;
+    install_copy(member, &record, identifier).await
 }
 
 /// Replaces a copy with damaged pages. All its other pages are good, so it stays unless the clone succeeds.
-pub(crate) async fn replace_damaged(context: &Context, from: &Upstream) -> anyhow::Result<()> {
-    ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    let record = ensure_replaceable(context, from).await?;
-    finish_interrupted_removal(&context.server.layout).await?;
-    if let Err(error) = copy_leader(context, from).await {
-        remove_unfinished(&context.server.layout).await?;
+pub(crate) async fn replace_damaged(
+    member: &Member,
+    shadow: &ShadowContext,
+    from: &Upstream,
+) -> anyhow::Result<()> {
+    ensure!(member.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
+    let record = ensure_replaceable(member, from).await?;
+    finish_interrupted_removal(&member.server.layout).await?;
+    if let Err(error) = copy_leader(member, from).await {
+        remove_unfinished(&member.server.layout).await?;
         let note =
             |promise: &mut Promise| promise.page_damage.iter_mut().for_each(|it| it.clone_failed = true);
-        context.promise.update(note).await?;
+        member.promise.update(note).await?;
         return Err(error);
     }
-    let identifier = check_system_identifier(context, &record).await?;
-    remove_present_directory(context, false).await?;
-    install_copy(context, &record, identifier).await
+    let identifier = check_system_identifier(member, &record).await?;
+    remove_present_directory(member, shadow, false).await?;
+    install_copy(member, &record, identifier).await
 }
 
 pub(crate) async fn remove_unfinished(layout: &postgres::Layout) -> anyhow::Result<()> {
@@ -118,24 +127,29 @@ pub(crate) async fn remove_unfinished(layout: &postgres::Layout) -> anyhow::Resu
 }
 
 /// Reads the record again and checks that the leader's data may replace this member's.
-async fn ensure_replaceable(context: &Context, from: &Upstream) -> anyhow::Result<Record> {
-    let record = ensure_may_be_copied(context, from).await?;
-    ensure!(!record.names(&context.member()), "the record names this member");
+async fn ensure_replaceable(member: &Member, from: &Upstream) -> anyhow::Result<Record> {
+    let record = ensure_may_be_copied(member, from).await?;
+    ensure!(!record.names(&member.id()), "the record names this member");
     Ok(record)
 }
 
 /// Removes the data directory before a new copy exists. Refuses if the directory is usable and this member is
 /// in an electorate, because an election during the clone could then lack a quorum (S6).
-async fn remove_before_clone(context: &Context, record: &Record, diverged: bool) -> anyhow::Result<()> {
-    let (me, promise) = (context.member(), context.promise.get());
+async fn remove_before_clone(
+    member: &Member,
+    shadow: &ShadowContext,
+    record: &Record,
+    diverged: bool,
+) -> anyhow::Result<()> {
+    let (me, promise) = (member.id(), member.promise.get());
     let is_copy = !promise.rewinding && promise.catching_up.is_none();
     ensure!(
         !is_copy || !record.electorates.iter().any(|electorate| electorate.members.contains(&me)),
         "commits depend on this copy, and the volume has no room for a second one: raise {}, or bring \
          back or add another standby, on which commits can depend instead",
-        context.config.size_field()
+        member.config.size_field()
     );
-    remove_present_directory(context, diverged).await
+    remove_present_directory(member, shadow, diverged).await
 }
 
 fn lacks_space(error: &anyhow::Error) -> bool {
@@ -147,17 +161,14 @@ fn lacked_space_before(error: &anyhow::Error) -> bool {
 }
 
 /// Returns the circumstances in which a copy of the leader would begin now, unless they have been tried in vain.
-async fn ensure_promising(
-    context: &Context,
-    from: &Upstream,
-) -> anyhow::Result<Result<Circumstances, Futile>> {
+async fn ensure_promising(member: &Member, from: &Upstream) -> anyhow::Result<Result<Circumstances, Futile>> {
     let now = Circumstances {
-        room: VolumeSpace::measure(&context.server.layout).await?.free,
-        generation: context.settings()?.generation,
-        written: leader_position(context, from),
+        room: VolumeSpace::measure(&member.server.layout).await?.free,
+        generation: member.settings()?.generation,
+        written: leader_position(member, from),
         at: crate::clock::now(),
     };
-    Ok(context.memory.clones.ensure_promising(now, &context.config.size_field()).map(|()| now))
+    Ok(member.memory.clones.ensure_promising(now, &member.config.size_field()).map(|()| now))
 }
 
 /// The file system may be a node's disk, which others fill too. And if it compresses, the copy needs less than
@@ -171,57 +182,61 @@ async fn may_fit_second_copy(layout: &postgres::Layout) -> anyhow::Result<bool> 
 }
 
 /// After a crash, the member then clones again instead of starting a half-removed directory.
-async fn mark_unusable(context: &Context) -> anyhow::Result<()> {
-    delayed::ensure_not_held(context)?;
-    context.promise.update(|promise| promise.rewinding = true).await.map(drop)
+async fn mark_unusable(member: &Member, shadow: &ShadowContext) -> anyhow::Result<()> {
+    delayed::ensure_not_held(shadow)?;
+    member.promise.update(|promise| promise.rewinding = true).await.map(drop)
 }
 
 /// Removes the data directory, or sets it aside if `diverged`.
-async fn remove_present_directory(context: &Context, diverged: bool) -> anyhow::Result<()> {
-    mark_unusable(context).await?;
-    delayed::discard_spool(context).await?;
+async fn remove_present_directory(
+    member: &Member,
+    shadow: &ShadowContext,
+    diverged: bool,
+) -> anyhow::Result<()> {
+    mark_unusable(member, shadow).await?;
+    delayed::discard_spool(shadow).await?;
     if diverged {
-        set_data_aside(&context.server.layout).await?;
-        remove_replaced_tables(&context.server.layout).await?;
+        set_data_aside(&member.server.layout).await?;
+        remove_replaced_tables(&member.server.layout).await?;
     } else {
-        remove_replaced(&context.server.layout).await?;
+        remove_replaced(&member.server.layout).await?;
     }
-    postgres::command::rewind::marker(&context.server.layout).delete().await?;
+    postgres::command::rewind::marker(&member.server.layout).delete().await?;
     Ok(())
 }
 
 /// Copies a backup or the leader's data into a temporary directory. If one source fails, tries the other,
 /// unless the volume has no room for the leader's data.
 async fn fetch_copy(
-    context: &Context,
+    member: &Member,
     record: &Record,
     from: &Upstream,
     source: Option<&CloneSource>,
 ) -> anyhow::Result<()> {
-    let Some(source) = source else { return copy_leader(context, from).await };
-    if source.comes_first(context) {
-        return if source.try_fetch(context, record).await? {
+    let Some(source) = source else { return copy_leader(member, from).await };
+    if source.comes_first(member) {
+        return if source.try_fetch(member, record).await? {
             Ok(())
         } else {
-            copy_leader(context, from).await
+            copy_leader(member, from).await
         };
     }
-    let Err(error) = copy_leader(context, from).await else { return Ok(()) };
+    let Err(error) = copy_leader(member, from).await else { return Ok(()) };
     tracing::warn!(error = format!("{error:#}"), "cannot clone the leader");
-    if !lacks_space(&error) && source.try_fetch(context, record).await? { Ok(()) } else { Err(error) }
+    if !lacks_space(&error) && source.try_fetch(member, record).await? { Ok(()) } else { Err(error) }
 }
 
-async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
-    let (binaries, upstream) = (context.server.binaries()?, context.upstream(from)?);
+async fn copy_leader(member: &Member, from: &Upstream) -> anyhow::Result<()> {
+    let (binaries, upstream) = (member.server.binaries()?, member.upstream(from)?);
     // An interrupted copy must not count as used space.
-    remove_unfinished(&context.server.layout).await?;
-    let circumstances = ensure_promising(context, from).await??;
-    let incarnation = context.promise.get().incarnation;
-    let note = |done, total| context.act_progress.note("cloning", done, total);
+    remove_unfinished(&member.server.layout).await?;
+    let circumstances = ensure_promising(member, from).await??;
+    let incarnation = member.promise.get().incarnation;
+    let note = |done, total| member.act_progress.note("cloning", done, total);
     note(0, None);
     let copied = fetch_clone(
         &binaries,
-        &context.server.layout,
+        &member.server.layout,
         &upstream,
         incarnation,
         SourceCheckpoint::Paced,
@@ -231,20 +246,20 @@ async fn copy_leader(context: &Context, from: &Upstream) -> anyhow::Result<()> {
         },
     );
     let copied = copied.await;
-    context.memory.clones.note(circumstances, &copied);
+    member.memory.clones.note(circumstances, &copied);
     copied?;
-    if context.backups.archiving.is_installed() {
+    if member.backups.archiving.is_installed() {
         // `pg_basebackup` marks every received segment as archived, but the archive may still lack some.
-        let data = context.server.layout.unfinished_data();
+        let data = member.server.layout.unfinished_data();
         tokio::task::spawn_blocking(move || archiver::remove_archived_marks(&data)).await??;
     }
     Ok(())
 }
 
-async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::Result<u64> {
-    let binaries = context.server.binaries()?;
+async fn check_system_identifier(member: &Member, record: &Record) -> anyhow::Result<u64> {
+    let binaries = member.server.binaries()?;
     let control =
-        controldata::read(&binaries, &context.server.layout.unfinished_data(), COPY_CONTROL_FILE_TIMEOUT)
+        controldata::read(&binaries, &member.server.layout.unfinished_data(), COPY_CONTROL_FILE_TIMEOUT)
             .await?;
     let identifier = control.system_identifier;
     ensure!(
@@ -254,14 +269,14 @@ async fn check_system_identifier(context: &Context, record: &Record) -> anyhow::
     Ok(identifier)
 }
 
-async fn install_copy(context: &Context, record: &Record, identifier: u64) -> anyhow::Result<()> {
-    if context.promise.get().system_identifier.is_some_and(|before| before != identifier) {
-        continuity::after_switch(context).await?;
+async fn install_copy(member: &Member, record: &Record, identifier: u64) -> anyhow::Result<()> {
+    if member.promise.get().system_identifier.is_some_and(|before| before != identifier) {
+        continuity::after_switch(member).await?;
     }
-    install_clone(&context.server.layout).await?;
-    context.server.faults.wal.forget();
-    let (me, boot, record) = (context.member(), context.server.postmaster.boot(), record.clone());
-    context.promise.update(move |promise| promise_cloned(promise, &record, identifier, &me, boot)).await?;
+    install_clone(&member.server.layout).await?;
+    member.server.faults.wal.forget();
+    let (me, boot, record) = (member.id(), member.server.postmaster.boot(), record.clone());
+    member.promise.update(move |promise| promise_cloned(promise, &record, identifier, &me, boot)).await?;
     Ok(())
 }
 

@@ -24,7 +24,7 @@ use crate::backups::directory_name::directory_of;
 use crate::backups::reading::backup_files::{BackupCopy, measure};
 use crate::backups::reading::read_ahead::ReadAhead;
 use crate::backups::{is_abandoned, open};
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// This timeout is short, so that an unresponsive repository does not delay cloning from the leader.
 const REPOSITORY_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,19 +48,19 @@ pub(super) struct CloneSource {
 /// Returns the newest intact backup of the first suitable repository. The repository's archive must have no
 /// gap, and the backup and its WAL must fit on the volume, where `reused` bytes of an old copy count as free.
 pub(super) async fn find_source(
-    context: &Context,
+    member: &Member,
     record: &Record,
     from: &Upstream,
     reused: u64,
 ) -> Option<CloneSource> {
-    if is_in_electorate(record, &context.member()) {
+    if is_in_electorate(record, &member.id()) {
         return None;
     }
-    let settings = context.settings().ok()?;
+    let settings = member.settings().ok()?;
     let wanted = settings.backup.as_ref()?;
-    let (written, gaps) = (leader_position(context, from)?, context.backups.archiving.gaps().clone());
-    let reused = reused + measure(context.server.layout.unfinished_data()).await.ok()?;
-    let free = VolumeSpace::measure(&context.server.layout).await.ok()?.free;
+    let (written, gaps) = (leader_position(member, from)?, member.backups.archiving.gaps().clone());
+    let reused = reused + measure(member.server.layout.unfinished_data()).await.ok()?;
+    let free = VolumeSpace::measure(&member.server.layout).await.ok()?.free;
     let room = (free + reused).min(settings.storage_bytes.unwrap_or(u64::MAX));
     let directory = directory_of(&settings, record).to_string();
     for repository in wanted.written() {
@@ -68,7 +68,7 @@ pub(super) async fn find_source(
             continue;
         }
         let read = async {
-            let repository = open(&context.backups, repository, Some(&directory), "clone").await.ok()?;
+            let repository = open(&member.backups, repository, Some(&directory), "clone").await.ok()?;
             let info = repository.info().await.ok()?;
             let backup = info.backup.iter().rfind(|it| it.error != Some(true))?.clone();
             let history = read_history(&repository, &info, record).await.inspect_err(|error| {
@@ -106,32 +106,32 @@ pub(super) fn is_in_electorate(record: &Record, me: &MemberId) -> bool {
     record.electorates.iter().any(|electorate| electorate.leader == *me || electorate.members.contains(me))
 }
 
-pub(super) fn leader_position(context: &Context, leader: &Upstream) -> Option<Lsn> {
-    context.channel.heard().get(&leader.member.name)?.announcement.flushed
+pub(super) fn leader_position(member: &Member, leader: &Upstream) -> Option<Lsn> {
+    member.channel.heard().get(&leader.member.name)?.announcement.flushed
 }
 
 impl CloneSource {
     /// A preferred backup is tried before the leader, but only once until the member streams. If a member that
     /// was cloned from the backup needs another clone before that, it could not catch up from there.
-    pub(super) fn comes_first(&self, context: &Context) -> bool {
-        self.is_preferred && !context.memory.clones.has_tried_backup()
+    pub(super) fn comes_first(&self, member: &Member) -> bool {
+        self.is_preferred && !member.memory.clones.has_tried_backup()
     }
 
     /// Returns whether the copy succeeded. An incomplete copy is removed to free its space.
-    pub(super) async fn try_fetch(&self, context: &Context, record: &Record) -> anyhow::Result<bool> {
-        context.memory.clones.note_backup();
-        let Err(error) = Box::pin(self.fetch(context, record)).await else { return Ok(true) };
+    pub(super) async fn try_fetch(&self, member: &Member, record: &Record) -> anyhow::Result<bool> {
+        member.memory.clones.note_backup();
+        let Err(error) = Box::pin(self.fetch(member, record)).await else { return Ok(true) };
         tracing::warn!(error = format!("{error:#}"), "cannot clone from a backup");
-        let data = context.server.layout.unfinished_data();
+        let data = member.server.layout.unfinished_data();
         off_thread::remove_tree(data).await?;
         Ok(false)
     }
 
     /// Copies the backup and its WAL.
-    async fn fetch(&self, context: &Context, record: &Record) -> anyhow::Result<()> {
+    async fn fetch(&self, member: &Member, record: &Record) -> anyhow::Result<()> {
         ensure!(record.timeline == self.history.timeline, "the leader's timeline has changed");
-        let data = context.server.layout.unfinished_data();
-        let progress = &context.act_progress;
+        let data = member.server.layout.unfinished_data();
+        let progress = &member.act_progress;
         let copy = BackupCopy::begin(data.clone(), &self.backup, "cloning from a backup", progress).await?;
         let mut failures = 0;
         while let Err(error) = copy.run(&self.repository, record.timeline.0, None).await {
@@ -142,8 +142,8 @@ impl CloneSource {
             tracing::warn!(error = format!("{error:#}"), "copying the backup has failed, and goes on");
         }
         let size =
-            controldata::read(&context.server.binaries()?, &data, COPY_CONTROL_FILE_TIMEOUT).await?.segment;
-        let end = self.fetch_wal(context, size).await?;
+            controldata::read(&member.server.binaries()?, &data, COPY_CONTROL_FILE_TIMEOUT).await?.segment;
+        let end = self.fetch_wal(member, size).await?;
         off_thread::remove(data.join("recovery.signal")).await?;
         off_thread::sync_file_system(data).await?;
         tracing::info!(backup = self.backup.label, %end, "cloned from a backup");
@@ -151,8 +151,8 @@ impl CloneSource {
     }
 
     /// Fetches the WAL from the start of the backup to its end. Returns the end of the fetched WAL.
-    async fn fetch_wal(&self, context: &Context, size: SegmentSize) -> anyhow::Result<Lsn> {
-        let data = context.server.layout.unfinished_data();
+    async fn fetch_wal(&self, member: &Member, size: SegmentSize) -> anyhow::Result<Lsn> {
+        let data = member.server.layout.unfinished_data();
         let stop: Lsn = self.backup.lsn.stop.parse()?;
         let first = self.backup.archive.start.as_deref().and_then(|name| size.parse_file_name(name));
         let (_, first) = first.context("the backup does not name its first WAL segment")?;
@@ -168,7 +168,7 @@ impl CloneSource {
             let file = history.segment_name(size.segment(end), size);
             ensure!(reader.fetch(&file, &data.join("pg_wal").join(&file)).await?, "the archive lacks {file}");
             end.0 += size.bytes();
-            context.act_progress.note("fetching WAL from the archive", end.0 - begin, Some(stop.0 - begin));
+            member.act_progress.note("fetching WAL from the archive", end.0 - begin, Some(stop.0 - begin));
         }
         reader.close().await;
         Ok(end)

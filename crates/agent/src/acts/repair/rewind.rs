@@ -24,38 +24,38 @@ use postgres::{Binaries, wal::diverged_wal};
 use super::fork_point::fork_point;
 use super::harmless_wal::remove_if_harmless;
 use crate::acts::record_checks::ensure_may_be_copied;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::planted_history::remove_planted_history;
 
 /// How long `pg_rewind` may go without progress, for example while the source server lists its files. The
 /// timeout is long, because a member whose `pg_rewind` was killed needs a new clone.
 const STALL_TIMEOUT: Duration = Duration::from_mins(15);
 
-pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result<()> {
-    ensure!(context.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
-    let record = ensure_may_be_copied(context, from).await?;
-    remove_planted_history(&context.server).await?;
-    let binaries = context.server.binaries()?;
-    command::rewind::finish_recovery(&binaries, &context.server.layout, STALL_TIMEOUT).await?;
-    save_diverged_wal(context, &binaries, &record).await?;
-    context.promise.update(|promise| promise.rewinding = true).await?;
-    context.server.faults.wal.forget();
-    let incarnation = context.promise.get().incarnation;
-    let upstream = context.upstream(from)?;
-    let note = |done, total| context.act_progress.note("rewinding", done, total);
+pub(crate) async fn rewind(member: &Member, from: &Upstream) -> anyhow::Result<()> {
+    ensure!(member.server.postmaster.current_state().is_gone(), "PostgreSQL still runs");
+    let record = ensure_may_be_copied(member, from).await?;
+    remove_planted_history(&member.server).await?;
+    let binaries = member.server.binaries()?;
+    command::rewind::finish_recovery(&binaries, &member.server.layout, STALL_TIMEOUT).await?;
+    save_diverged_wal(member, &binaries, &record).await?;
+    member.promise.update(|promise| promise.rewinding = true).await?;
+    member.server.faults.wal.forget();
+    let incarnation = member.promise.get().incarnation;
+    let upstream = member.upstream(from)?;
+    let note = |done, total| member.act_progress.note("rewinding", done, total);
     note(0, None);
     let mut copied = 0;
     let progress = |seen: CopyProgress| {
         copied = seen.total;
         note(seen.copied, Some(seen.total));
     };
-    let layout = &context.server.layout;
+    let layout = &member.server.layout;
     let found =
         match command::rewind::rewind(&binaries, layout, &upstream, incarnation, STALL_TIMEOUT, progress)
             .await
         {
             Err(error @ RewindError::Untouched(_)) => {
-                context.promise.update(|promise| promise.rewinding = false).await?;
+                member.promise.update(|promise| promise.rewinding = false).await?;
                 return Err(error.into());
             }
             other => other?,
@@ -70,26 +70,26 @@ pub(crate) async fn rewind(context: &Context, from: &Upstream) -> anyhow::Result
         Rewound::NotRequired => tracing::info!("no rewind was needed"),
     }
     // The directory must start as a standby, whatever files were copied from the source.
-    postgres::failover::standby_mode::prepare_standby_start(&context.server.layout).await?;
-    context
+    postgres::failover::standby_mode::prepare_standby_start(&member.server.layout).await?;
+    member
         .promise
         .update(move |promise| {
             promise.catching_up = Some(record.timeline);
             promise.rewinding = false;
         })
         .await?;
-    *context.memory.upstream_after_rewind.lock() = Some(from.clone());
+    *member.memory.upstream_after_rewind.lock() = Some(from.clone());
     Ok(())
 }
 
 /// Saves the WAL that the rewind discards. Unless it is harmless, only the user deletes it (§4 step 10).
 /// - In asynchronous mode, this WAL may be the only copy of acknowledged commits, so errors stop the rewind.
 /// - In quorum mode (no `lease_millis`), this WAL holds no acknowledged commit, so errors are only logged.
-async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
-    let control = context.server.read_control_file(binaries).await?;
+async fn save_diverged_wal(member: &Member, binaries: &Binaries, record: &Record) -> anyhow::Result<()> {
+    let control = member.server.read_control_file(binaries).await?;
     let fork = fork_point(record, control.reached());
     let kept =
-        match diverged_wal::keep_aside(&context.server.layout, control.segment, fork, diverged_wal::LIMIT)
+        match diverged_wal::keep_aside(&member.server.layout, control.segment, fork, diverged_wal::LIMIT)
             .await
         {
             Ok(kept) => kept,
@@ -100,7 +100,7 @@ async fn save_diverged_wal(context: &Context, binaries: &Binaries, record: &Reco
             Err(error) => return Err(error).context("keeping the diverged WAL aside"),
         };
     if let Some(kept) = kept {
-        remove_if_harmless(&context.server, &kept).await;
+        remove_if_harmless(&member.server, &kept).await;
     }
-    context.findings.update_diverged_wal(&context.server.layout).await
+    member.findings.update_diverged_wal(&member.server.layout).await
 }

@@ -7,19 +7,19 @@ use postgres::catalog::cron_jobs;
 use postgres::catalog::home::Home;
 use postgres::replication::subscriptions;
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// Call this on a primary before its outgoing gate opens. The note is written last, so the next primary repeats
 /// whatever a crash or a failover has left undone.
-pub(super) async fn prepare_opening(context: &Context) -> anyhow::Result<()> {
+pub(super) async fn prepare_opening(member: &Member) -> anyhow::Result<()> {
     // The settings are copied too, so only the pod knows its namespace for sure.
-    let namespace = context.config.namespace.clone();
-    let own = Home { namespace, identity: context.settings()?.cluster.identity.clone() };
-    let session = context.server.session().await?;
+    let namespace = member.config.namespace.clone();
+    let own = Home { namespace, identity: member.settings()?.cluster.identity.clone() };
+    let session = member.server.session().await?;
     match Home::read(&session).await? {
         Some(noted) if noted == own => return Ok(()),
         Some(noted) if own.is_copy_of(&noted) => {
-            let jobs = Box::pin(cron_jobs::deactivate_all(&context.server.layout)).await?;
+            let jobs = Box::pin(cron_jobs::deactivate_all(&member.server.layout)).await?;
             let slots = subscriptions::detach_all(&session).await?.join(", ");
             tracing::warn!(
                 from = noted.namespace,

@@ -12,7 +12,7 @@ use postgres::server::{Observation, Prober};
 use postgres::settings::GateState;
 
 use crate::acts::promises::promise_to_follow;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::planted_history::remove_planted_history;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -23,19 +23,19 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// would compete with the stream's start, and commits on the leader may be waiting for the stream.
 const VERIFY_DELAY: Duration = Duration::from_millis(250);
 
-pub(crate) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
-    remove_planted_history(&context.server).await?;
-    promise_to_follow(context, upstream).await?;
-    let names = context.server.facts.get().names;
-    let settings = context.configuration(Some(upstream), &names, GateState::Open)?;
+pub(crate) async fn follow(member: &Member, upstream: &Upstream) -> anyhow::Result<()> {
+    remove_planted_history(&member.server).await?;
+    promise_to_follow(member, upstream).await?;
+    let names = member.server.facts.get().names;
+    let settings = member.configuration(Some(upstream), &names, GateState::Open)?;
     // A new leader may need this stream to serve clients, so reload at once and verify afterwards.
-    settings.write_protocol(&context.server.layout).await?;
-    context.server.postmaster.reload()?;
+    settings.write_protocol(&member.server.layout).await?;
+    member.server.postmaster.reload()?;
     tokio::time::sleep(VERIFY_DELAY).await;
-    match context.server.session().await {
+    match member.server.session().await {
         Ok(session) => {
             postgres::failover::standby_mode::follow_upstream(
-                &context.server.layout,
+                &member.server.layout,
                 &session,
                 &settings,
                 SQL_TIMEOUT,
@@ -47,19 +47,19 @@ pub(crate) async fn follow(context: &Context, upstream: &Upstream) -> anyhow::Re
             tracing::debug!(%error, "PostgreSQL rejects connections, so it is not asked whether it follows");
         }
     }
-    verify_stream(context, upstream).await
+    verify_stream(member, upstream).await
 }
 
 /// Waits for the stream to start, then checks that the leader has not restarted meanwhile (I11).
-async fn verify_stream(context: &Context, upstream: &Upstream) -> anyhow::Result<()> {
-    let mut prober = Prober::new(context.server.layout.clone());
+async fn verify_stream(member: &Member, upstream: &Upstream) -> anyhow::Result<()> {
+    let mut prober = Prober::new(member.server.layout.clone());
     let until = tokio::time::Instant::now() + ATTACH_TIMEOUT;
     while tokio::time::Instant::now() < until {
         if let Observation::Standby(seen) = prober.observe(SQL_TIMEOUT).await
             && seen.streaming
         {
             ensure!(
-                seen.upstream_host == Some(context.upstream(upstream)?.server_name),
+                seen.upstream_host == Some(member.upstream(upstream)?.server_name),
                 "it streams from {:?} instead of {}",
                 seen.upstream_host,
                 upstream.member,
@@ -68,17 +68,17 @@ async fn verify_stream(context: &Context, upstream: &Upstream) -> anyhow::Result
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-    let heard = context.channel.heard();
+    let heard = member.channel.heard();
     let other = heard
         .get(&upstream.member.name)
         .map(|peer| peer.announcement.boot)
         .filter(|boot| *boot != upstream.boot);
     if let Some(boot) = other {
         // End the stream now. The next decision deals with any WAL that came from the restarted leader.
-        let names = context.server.facts.get().names;
-        context.configuration(None, &names, GateState::Open)?.write_protocol(&context.server.layout).await?;
-        context.server.postmaster.reload()?;
-        context.server.facts.update(|facts| facts.upstream = None);
+        let names = member.server.facts.get().names;
+        member.configuration(None, &names, GateState::Open)?.write_protocol(&member.server.layout).await?;
+        member.server.postmaster.reload()?;
+        member.server.facts.update(|facts| facts.upstream = None);
         anyhow::bail!("{} was restarted meanwhile, with boot {boot}", upstream.member);
     }
     Ok(())

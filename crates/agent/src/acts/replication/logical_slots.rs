@@ -7,7 +7,7 @@ pub(crate) mod monitor;
 mod walsenders;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use ha::{Gate, Logical, Names, Postgres, Record};
@@ -18,54 +18,24 @@ use postgres::replication::logical_slots::{SlotSurvey, consumers, survey};
 use postgres::settings::reload::reload;
 
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
+use crate::member::logical_slots::{can_fail_over, is_enabled, rules_apply, wanted_mode};
 use crate::server::server_facts::LogicalMode;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// Copies that are not updated for this long are not ready. PostgreSQL restarts a failed worker after 10 seconds.
 const COPIES_STALE_AFTER: Duration = Duration::from_secs(20);
 
-#[derive(Default)]
-pub(crate) struct SlotMemory {
-    /// Whether the rules applied at the last look at the spec and at `pg_replslot`.
-    applied: AtomicBool,
-    /// Held from a survey until its results are stored.
-    surveying: tokio::sync::Mutex<()>,
-}
-
-fn is_enabled(context: &Context) -> bool {
-    context.settings().is_ok_and(|settings| settings.logical_replication)
-}
-
-pub(crate) fn rules_apply(context: &Context) -> bool {
-    is_enabled(context) || context.memory.logical_slots.applied.load(Ordering::Acquire)
-}
-
-async fn check_whether_rules_apply(context: &Context) -> anyhow::Result<()> {
-    let apply = is_enabled(context) || needs_level_logical(&context.server.layout).await?;
-    context.memory.logical_slots.applied.store(apply, Ordering::Release);
+async fn check_whether_rules_apply(member: &Member) -> anyhow::Result<()> {
+    let apply = is_enabled(member) || needs_level_logical(&member.server.layout).await?;
+    member.memory.logical_slots.applied.store(apply, Ordering::Release);
     Ok(())
 }
 
-/// Whether this member copies slots as a standby, and lets decoding wait for its standbys as the leader.
-pub(crate) fn can_fail_over(context: &Context) -> bool {
-    !context.config.is_passive() && context.server.known_binaries().is_some_and(|it| it.slots_can_fail_over())
-}
-
-pub(crate) fn wanted_mode(context: &Context) -> LogicalMode {
-    if !rules_apply(context) {
-        LogicalMode::Off
-    } else if context.server.facts.get().may_sync_slots {
-        LogicalMode::Syncing
-    } else {
-        LogicalMode::On
-    }
-}
-
 /// Lets the configuration have the wanted mode from now on.
-pub(crate) fn adopt_wanted_mode(context: &Context) -> LogicalMode {
-    let mode = wanted_mode(context);
-    context.server.facts.update(|facts| {
+pub(crate) fn adopt_wanted_mode(member: &Member) -> LogicalMode {
+    let mode = wanted_mode(member);
+    member.server.facts.update(|facts| {
         facts.logical_mode = Some(mode);
         if mode == LogicalMode::Off {
             (facts.lists_halt, facts.is_halt_verified) = (true, false);
@@ -75,30 +45,30 @@ pub(crate) fn adopt_wanted_mode(context: &Context) -> LogicalMode {
 }
 
 /// Call this before the configuration for a start is written.
-pub(crate) async fn prepare_start(context: &Context) -> anyhow::Result<()> {
-    check_whether_rules_apply(context).await?;
-    if (context.config.is_passive() || crate::sites::is_standby_site(context)) && rules_apply(context) {
+pub(crate) async fn prepare_start(member: &Member) -> anyhow::Result<()> {
+    check_whether_rules_apply(member).await?;
+    if (member.config.is_passive() || member.is_standby_site()) && rules_apply(member) {
         // The volume may have slots from an earlier role.
-        remove_logical_slots(&context.server.layout).await?;
-        check_whether_rules_apply(context).await?;
+        remove_logical_slots(&member.server.layout).await?;
+        check_whether_rules_apply(member).await?;
     }
-    let mode = adopt_wanted_mode(context);
-    context.server.facts.update(|facts| facts.is_halt_verified = mode != LogicalMode::Off);
+    let mode = adopt_wanted_mode(member);
+    member.server.facts.update(|facts| facts.is_halt_verified = mode != LogicalMode::Off);
     Ok(())
 }
 
 /// The protocol's view of the slots.
-pub(crate) fn observe(context: &Context, postgres: &Postgres) -> Option<Logical> {
-    if !rules_apply(context) {
+pub(crate) fn observe(member: &Member, postgres: &Postgres) -> Option<Logical> {
+    if !rules_apply(member) {
         return None;
     }
-    let facts = context.server.facts.get();
+    let facts = member.server.facts.get();
     let of_primary = facts.logical_slots.as_ref().filter(|_| matches!(postgres, Postgres::Primary(_)));
     let is_fresh = facts.slots_uncopied_since.is_none_or(|at| clock::now().since(at) < COPIES_STALE_AFTER);
     let of_standby =
         facts.logical_slots.iter().filter(|_| is_fresh && matches!(postgres, Postgres::Standby(_)));
     Some(Logical {
-        can_fail_over: can_fail_over(context),
+        can_fail_over: can_fail_over(member),
         is_halted: facts.is_halt_verified.then_some(facts.lists_halt),
         valid_slots: of_primary.map(|slots| slots.valid().map(|slot| slot.name.clone()).collect()),
         ready_slots: of_standby.flat_map(|slots| slots.ready()).map(|slot| slot.name.clone()).collect(),
@@ -106,30 +76,30 @@ pub(crate) fn observe(context: &Context, postgres: &Postgres) -> Option<Logical>
 }
 
 /// Halts or resumes a primary's decoding. Consumers stay connected.
-pub(crate) async fn halt_decoding(context: &Context, halt: bool) -> anyhow::Result<()> {
-    let facts = context.server.facts.get();
-    if facts.names == Names::Unknown || adopt_wanted_mode(context) == LogicalMode::Off {
+pub(crate) async fn halt_decoding(member: &Member, halt: bool) -> anyhow::Result<()> {
+    let facts = member.server.facts.get();
+    if facts.names == Names::Unknown || adopt_wanted_mode(member) == LogicalMode::Off {
         return Ok(());
     }
-    let session = context.server.session().await?;
-    context.server.facts.update(|facts| (facts.lists_halt, facts.is_halt_verified) = (halt, false));
-    context
+    let session = member.server.session().await?;
+    member.server.facts.update(|facts| (facts.lists_halt, facts.is_halt_verified) = (halt, false));
+    member
         .configuration(None, &facts.names, facts.gate_state())?
-        .write_protocol(&context.server.layout)
+        .write_protocol(&member.server.layout)
         .await?;
-    reload(&context.server.layout, &session, SQL_TIMEOUT).await?;
-    context.server.facts.update(|facts| facts.is_halt_verified = true);
+    reload(&member.server.layout, &session, SQL_TIMEOUT).await?;
+    member.server.facts.update(|facts| facts.is_halt_verified = true);
     tracing::info!(halt, "set whether logical decoding is halted");
     Ok(())
 }
 
 /// Blocks the lost slots before a consumer can make them anew. Unless one is lost, this takes one round trip.
-pub(crate) async fn prepare_opening(context: &Context, record: &Record) -> anyhow::Result<()> {
-    if !rules_apply(context) {
+pub(crate) async fn prepare_opening(member: &Member, record: &Record) -> anyhow::Result<()> {
+    if !rules_apply(member) {
         return Ok(());
     }
-    let _surveying = context.memory.logical_slots.surveying.lock().await;
-    let (session, binaries) = (context.server.session().await?, context.server.binaries()?);
+    let _surveying = member.memory.logical_slots.surveying.lock().await;
+    let (session, binaries) = (member.server.session().await?, member.server.binaries()?);
     let mut found = survey(&session, &binaries).await?;
     if block_lost_slots(&session, &found, record.last_break()).await? {
         found = survey(&session, &binaries).await?;
@@ -137,22 +107,22 @@ pub(crate) async fn prepare_opening(context: &Context, record: &Record) -> anyho
     if !found.stored.lost.is_empty() {
         tracing::warn!(slots = ?found.stored.lost, "logical slots are lost");
     }
-    context.server.facts.update(|facts| facts.logical_slots = Some(Arc::new(found.inventory)));
+    member.server.facts.update(|facts| facts.logical_slots = Some(Arc::new(found.inventory)));
     Ok(())
 }
 
 /// Stores the names once more, so that the next leader knows of a slot that was just made or dropped.
-pub(crate) async fn prepare_stop(context: &Context, session: &Session) {
-    if rules_apply(context)
-        && let Err(error) = survey_and_store(context, session).await
+pub(crate) async fn prepare_stop(member: &Member, session: &Session) {
+    if rules_apply(member)
+        && let Err(error) = survey_and_store(member, session).await
     {
         tracing::info!(error = format!("{error:#}"), "the names of slots were not stored before the stop");
     }
 }
 
 /// The walsenders that a stop ends at once, because it would otherwise wait for their consumers.
-pub(crate) async fn consumer_pids(context: &Context, session: &Session) -> anyhow::Result<Vec<i32>> {
-    if !rules_apply(context) {
+pub(crate) async fn consumer_pids(member: &Member, session: &Session) -> anyhow::Result<Vec<i32>> {
+    if !rules_apply(member) {
         return Ok(Vec::new());
     }
     let senders = consumers::senders(session).await?;
@@ -160,12 +130,12 @@ pub(crate) async fn consumer_pids(context: &Context, session: &Session) -> anyho
 }
 
 /// Updates the facts about the slots. A leader with an open gate also stores their names.
-async fn survey_and_store(context: &Context, session: &Session) -> anyhow::Result<SlotSurvey> {
-    let _surveying = context.memory.logical_slots.surveying.lock().await;
-    let (before, binaries) = (context.server.facts.get(), context.server.binaries()?);
+async fn survey_and_store(member: &Member, session: &Session) -> anyhow::Result<SlotSurvey> {
+    let _surveying = member.memory.logical_slots.surveying.lock().await;
+    let (before, binaries) = (member.server.facts.get(), member.server.binaries()?);
     let found = survey(session, &binaries).await?;
     let mut serves = false;
-    context.server.facts.update(|facts| {
+    member.server.facts.update(|facts| {
         if facts.run == before.run {
             serves = !found.is_standby && (before.gate, facts.gate) == (Gate::Open, Gate::Open);
             if found.is_standby {
@@ -175,7 +145,7 @@ async fn survey_and_store(context: &Context, session: &Session) -> anyhow::Resul
             facts.logical_slots = Some(Arc::new(found.inventory.clone()));
         }
     });
-    if serves && let Some(record) = context.protocol.last_known_record() {
+    if serves && let Some(record) = member.protocol.last_known_record() {
         store_names(session, &found, record.last_break()).await?;
     }
     Ok(found)

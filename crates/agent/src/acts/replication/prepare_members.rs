@@ -9,13 +9,13 @@ use postgres::catalog::roles::{ensure_member_group, ensure_member_roles};
 use postgres::failover::gate::admit_members;
 use postgres::replication::slots::{ensure_slots, slots};
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
-pub(crate) async fn prepare_members(context: &Context, members: &BTreeSet<MemberId>) -> anyhow::Result<()> {
+pub(crate) async fn prepare_members(member: &Member, members: &BTreeSet<MemberId>) -> anyhow::Result<()> {
     let mut wanted: BTreeSet<Incarnation> = members.iter().map(|member| member.incarnation).collect();
-    let session = context.server.session().await?;
+    let session = member.server.session().await?;
     ensure_member_group(&session).await?;
     ensure_member_roles(&session, &wanted).await?;
     // A stream rarely needs this, so a user's lock must not hold it back. The upkeep of slots tries again.
@@ -28,13 +28,13 @@ pub(crate) async fn prepare_members(context: &Context, members: &BTreeSet<Member
         let existing = slots(&session).await?;
         wanted.retain(|member| existing.iter().any(|slot| slot.member == *member && !slot.is_lost()));
     }
-    if context.server.facts.get().gate == ha::Gate::Open {
-        crate::acts::upkeep::access::survey_once_per_run(context).await;
+    if member.server.facts.get().gate == ha::Gate::Open {
+        crate::acts::upkeep::access::survey_once_per_run(member).await;
     }
-    context.server.facts.update(|facts| facts.prepared.extend(&wanted));
-    let facts = context.server.facts.get();
-    let settings = context.configuration(None, &facts.names, facts.gate_state())?;
-    admit_members(&context.server.layout, &session, &settings, RELOAD_TIMEOUT).await?;
+    member.server.facts.update(|facts| facts.prepared.extend(&wanted));
+    let facts = member.server.facts.get();
+    let settings = member.configuration(None, &facts.names, facts.gate_state())?;
+    admit_members(&member.server.layout, &session, &settings, RELOAD_TIMEOUT).await?;
     created?;
     Ok(())
 }

@@ -8,19 +8,19 @@ use postgres::replication::logical_slots::consumers::end_slot_holders;
 use postgres::replication::standby_names::{NamesError, apply_standby_names};
 use postgres::replication::standbys::end_walsenders;
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// Covers all steps of [`apply_standby_names`] together. After a timeout, the act is repeated.
 const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Until the change is verified, the agent reports the standby names as `Names::Unknown`.
-pub(crate) async fn set_standby_names(context: &Context, names: &Names) -> anyhow::Result<()> {
-    let from = context.server.facts.get().names;
+pub(crate) async fn set_standby_names(member: &Member, names: &Names) -> anyhow::Result<()> {
+    let from = member.server.facts.get().names;
     if from == *names {
         return Ok(());
     }
-    keep_record_with_names(context, names).await?;
-    apply_names(context, &from, names).await
+    keep_record_with_names(member, names).await?;
+    apply_names(member, &from, names).await
 }
 
 /// Saves the record in this member's promise before the standby names change. If the record is not known
@@ -31,12 +31,12 @@ pub(crate) async fn set_standby_names(context: &Context, names: &Names) -> anyho
 /// dies before any peer has read that version. The operator rebuilds the record from the members' promises,
 /// and gets a version without the new standby. An election could now leave that standby out and lose the
 /// commit (§2, simulator scenario `names-before-keeping`).
-async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Result<()> {
-    let (me, boot) = (context.member(), context.server.postmaster.boot());
-    if let Some(record) = context.record.get().record().cloned() {
-        return context.promise.update(move |promise| promise.keep(&record, &me, boot)).await.map(drop);
+async fn keep_record_with_names(member: &Member, names: &Names) -> anyhow::Result<()> {
+    let (me, boot) = (member.id(), member.server.postmaster.boot());
+    if let Some(record) = member.record.get().record().cloned() {
+        return member.promise.update(move |promise| promise.keep(&record, &me, boot)).await.map(drop);
     }
-    let durable = context.promise.get().last_record;
+    let durable = member.promise.get().last_record;
     let stored_names = durable.as_ref().and_then(Record::current_electorate).map(ha::names_for);
     ensure!(
         stored_names.as_ref() == Some(names),
@@ -47,29 +47,28 @@ async fn keep_record_with_names(context: &Context, names: &Names) -> anyhow::Res
 
 /// Verifies `synchronous_standby_names` after a start as primary. Having the value in the configuration is
 /// not enough: commits wait for standbys only after the checkpointer has set a flag in shared memory.
-pub(crate) async fn verify_at_start(context: &Context, names: &Names) -> anyhow::Result<()> {
-    let session = context.server.session().await?;
-    apply_names(context, &Names::Unknown, names).await?;
+pub(crate) async fn verify_at_start(member: &Member, names: &Names) -> anyhow::Result<()> {
+    let session = member.server.session().await?;
+    apply_names(member, &Names::Unknown, names).await?;
     // The gate opens only when a quorum has flushed a WAL record that was written after this start. After a
     // clean stop, PostgreSQL starts without writing any WAL, so write a WAL record here (I13).
     let first = postgres::failover::promote::write_first_record(&session).await?;
     let fence = postgres::failover::promote::fence_xid(&session).await?;
-    context.server.facts.update(|facts| {
+    member.server.facts.update(|facts| {
         facts.first_record = Some(first);
         facts.fence_xid = Some(fence);
     });
     Ok(())
 }
 
-async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::Result<()> {
-    let session = context.server.session().await?;
-    context.server.facts.update(|facts| facts.names = Names::Unknown);
-    let settings = context.configuration(None, names, context.server.facts.get().gate_state())?;
-    let applied =
-        apply_standby_names(&context.server.layout, &session, &settings, from, RELOAD_TIMEOUT).await;
+async fn apply_names(member: &Member, from: &Names, names: &Names) -> anyhow::Result<()> {
+    let session = member.server.session().await?;
+    member.server.facts.update(|facts| facts.names = Names::Unknown);
+    let settings = member.configuration(None, names, member.server.facts.get().gate_state())?;
+    let applied = apply_standby_names(&member.server.layout, &session, &settings, from, RELOAD_TIMEOUT).await;
     if matches!(applied, Err(NamesError::Connect(_))) {
         // Nothing was written. Unknown names would become the placeholder with the next configuration.
-        context.server.facts.update(|facts| facts.names = from.clone());
+        member.server.facts.update(|facts| facts.names = from.clone());
     }
     applied?;
     // Each walsender picks up the new `synchronous_standby_names` at an unknown time. So terminate the
@@ -78,6 +77,6 @@ async fn apply_names(context: &Context, from: &Names, names: &Names) -> anyhow::
     if settings.protocol.slot_failover.is_some() && ha::must_end_consumers(from, names) {
         end_slot_holders(&session, RELOAD_TIMEOUT).await?;
     }
-    context.server.facts.update(|facts| facts.names = names.clone());
+    member.server.facts.update(|facts| facts.names = names.clone());
     Ok(())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use postgres::server::checkpoint::{CheckpointError, checkpoint, has_much_to_write, paced_checkpoint};
 use tokio::time::Instant;
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// If a checkpoint takes at most this long, the next one will be short, too.
 const SHORT_CHECKPOINT: Duration = Duration::from_secs(1);
@@ -15,17 +15,17 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 const WORK: &str = "writing a checkpoint before the stop";
 
 /// Writes checkpoints at full speed, which can make commits wait.
-pub(crate) async fn write_until_short(context: &Context) -> Result<(), CheckpointError> {
-    repeat_until_short(|| checkpoint(&context.server.layout, context.sample_server_work(WORK, STALL_TIMEOUT)))
+pub(crate) async fn write_until_short(member: &Member) -> Result<(), CheckpointError> {
+    repeat_until_short(|| checkpoint(&member.server.layout, member.sample_server_work(WORK, STALL_TIMEOUT)))
         .await
 }
 
 /// Writes most of a primary's dirty pages without making commits wait. Writes nothing if there are only few.
-pub(crate) async fn write_paced(context: &Context) -> Result<(), CheckpointError> {
-    let layout = &context.server.layout;
+pub(crate) async fn write_paced(member: &Member) -> Result<(), CheckpointError> {
+    let layout = &member.server.layout;
     repeat_until_short(|| async {
         if has_much_to_write(layout).await? {
-            paced_checkpoint(layout, context.sample_server_work(WORK, STALL_TIMEOUT)).await?;
+            paced_checkpoint(layout, member.sample_server_work(WORK, STALL_TIMEOUT)).await?;
         }
         Ok(())
     })
@@ -33,7 +33,7 @@ pub(crate) async fn write_paced(context: &Context) -> Result<(), CheckpointError
 }
 
 /// Removes the checkpoints' progress from the member's status, also when their task is aborted.
-pub(crate) struct ForgetProgress<'a>(pub(crate) &'a Context);
+pub(crate) struct ForgetProgress<'a>(pub(crate) &'a Member);
 
 impl Drop for ForgetProgress<'_> {
     fn drop(&mut self) {

@@ -28,8 +28,7 @@ use postgres::settings::render_names;
 use super::configure::parameter_floors;
 use super::passwords::describe_password_differences;
 use crate::clock;
-use crate::delayed::is_shadow;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::reporting::member_problem::rejected_connections::rejects_connections;
 use crate::server::faults::pages::look_for_damage;
 
@@ -42,22 +41,22 @@ const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
 static SUBSCRIPTIONS: LazyLock<Mutex<SubscriptionHistory>> = LazyLock::new(Mutex::default);
 
 /// Inspects the server, corrects what can be corrected, and stores warnings ("findings") for the user.
-pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
-    let facts = context.server.facts.get();
-    let session = context.server.session().await?;
+pub(crate) async fn inspect_server(member: &Member) -> anyhow::Result<()> {
+    let facts = member.server.facts.get();
+    let session = member.server.session().await?;
     let is_standby = in_recovery(&session).await?;
-    look_for_damage(&context.server, &session).await?;
+    look_for_damage(&member.server, &session).await?;
     // Skip the check of `postgresql.auto.conf` until its expected content is known. An agent that has just
     // restarted does not yet know a standby's upstream or a primary's `synchronous_standby_names`.
     let known = if is_standby {
-        facts.upstream.is_some() || is_shadow(context)
+        facts.upstream.is_some() || member.is_shadow()
     } else {
         facts.names != Names::Unknown
     };
     if known {
         let mut foreign_settings = Vec::new();
-        let settings = context.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
-        let path = context.server.layout.data().join("postgresql.auto.conf");
+        let settings = member.configuration(facts.upstream.as_ref(), &facts.names, facts.gate_state())?;
+        let path = member.server.layout.data().join("postgresql.auto.conf");
         let actual = tokio::fs::read_to_string(&path).await.context("reading postgresql.auto.conf")?;
         let changed = changed_parameters(&actual, &settings.protocol.render()?);
         if !changed.is_empty() {
@@ -65,10 +64,10 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
                 // Somebody may have emptied the value. Then restoring the file is not enough, because commits
                 // wait for no standby until every process has reloaded. Mark the value as unknown, so that
                 // this leader sets it again and verifies that commits wait (§4 step 7a).
-                context.server.facts.update(|facts| facts.names = Names::Unknown);
+                member.server.facts.update(|facts| facts.names = Names::Unknown);
             }
-            settings.write_protocol(&context.server.layout).await?;
-            reload(&context.server.layout, &session, SQL_TIMEOUT).await?;
+            settings.write_protocol(&member.server.layout).await?;
+            reload(&member.server.layout, &session, SQL_TIMEOUT).await?;
             foreign_settings.push(format!("somebody had changed {}: corrected", changed.join(", ")));
         }
         let shown = render_names(&settings.protocol.names)?;
@@ -76,41 +75,41 @@ pub(crate) async fn inspect_server(context: &Context) -> anyhow::Result<()> {
             ESSENTIAL_SETTINGS.iter().map(|(key, value)| (*key, (*value).to_owned())).collect();
         expected.insert("synchronous_standby_names", shown);
         // A new session shows the values that the postmaster has.
-        let fresh = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
+        let fresh = Session::open(&member.server.layout, SQL_TIMEOUT).await?;
         let keys: Vec<&str> = expected.keys().copied().collect();
         let found = in_use(&fresh, &keys).await?;
         // Skip the comparison if an act has changed the server meanwhile: values may differ briefly.
-        let is_comparable = context.server.facts.get() == facts;
+        let is_comparable = member.server.facts.get() == facts;
         if is_comparable {
             foreign_settings.extend(differing_values(&expected, &found));
         }
         if is_comparable || !foreign_settings.is_empty() {
-            context.findings.set_all(Reason::SettingsChanged, foreign_settings);
+            member.findings.set_all(Reason::SettingsChanged, foreign_settings);
         }
     }
-    if !facts.floors.is_empty() && parameter_floors(context, is_standby).await? != facts.floors {
+    if !facts.floors.is_empty() && parameter_floors(member, is_standby).await? != facts.floors {
         // Make the agent write the configuration again, because the floors have changed. A floor raises a
         // standby's parameter, such as `max_connections`, to its primary's value. If the primary has lowered
         // its value, the standby can now do so too, at its next restart (P19).
-        context.parameters.update(|state| state.given = None);
+        member.parameters.update(|state| state.given = None);
     }
     let lowered = if is_standby { Vec::new() } else { lowered_synchronous_commit(&session).await? };
-    context.findings.set_all(Reason::DurabilityLowered, lowered.iter().map(ToString::to_string));
+    member.findings.set_all(Reason::DurabilityLowered, lowered.iter().map(ToString::to_string));
     let passwords_differ =
-        if is_standby { None } else { describe_password_differences(context, &session).await? };
-    context.findings.set(Reason::PasswordsDiffer, passwords_differ);
-    let is_rejecting = context.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
+        if is_standby { None } else { describe_password_differences(member, &session).await? };
+    member.findings.set(Reason::PasswordsDiffer, passwords_differ);
+    let is_rejecting = member.channel.heard().values().any(|peer| rejects_connections(&peer.announcement));
     let many_savepoints =
         if is_rejecting && !is_standby { find_overflowed(&session).await? } else { Vec::new() };
-    context.findings.update(|findings| findings.many_savepoints = many_savepoints);
+    member.findings.update(|findings| findings.many_savepoints = many_savepoints);
     if !is_standby {
         let samples = sample_subscriptions(&session).await?;
         let failing = SUBSCRIPTIONS.lock().observe(facts.run, samples, clock::now());
-        let pod = &context.config.pod_name;
+        let pod = &member.config.pod_name;
         let warnings = failing.iter().map(|(it, failure)| describe_failure(it, *failure, pod));
-        context.findings.set_all(Reason::SubscriptionFails, warnings);
+        member.findings.set_all(Reason::SubscriptionFails, warnings);
     }
-    context.findings.update_diverged_wal(&context.server.layout).await
+    member.findings.update_diverged_wal(&member.server.layout).await
 }
 
 fn describe_failure(subscription: &Subscription, failure: SubscriptionFailure, pod: &str) -> String {

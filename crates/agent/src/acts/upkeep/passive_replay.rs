@@ -9,42 +9,43 @@ use postgres::failover::seal::resume_replay;
 use postgres::replication::conflicts::{Suspects, end_blocking_sessions};
 
 use super::paused_replay::check_pause;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::server_facts::ReplayState;
+use crate::sites::SiteContext;
 
 /// Whether queries block replay at a time when it must not wait.
-pub(super) fn must_unblock(context: &Context, view: &View, standby: &Standby) -> bool {
+pub(super) fn must_unblock(member: &Member, view: &View, standby: &Standby) -> bool {
     // PostgreSQL connects to a new leader only after it has replayed all WAL of the former one.
     let has_new_leader =
         matches!(&view.record, RecordView::Known { record, .. } if standby.timeline < record.timeline);
-    context.server.facts.get().replay == ReplayState::Blocked
-        && (has_new_leader || context.server.is_nearly_full())
+    member.server.facts.get().replay == ReplayState::Blocked
+        && (has_new_leader || member.server.is_nearly_full())
 }
 
-pub(super) async fn unblock(context: &Context) -> anyhow::Result<()> {
-    if context.site.awaits_replay() && context.server.facts.get().replay == ReplayState::Paused {
-        end_pause(context).await?;
+pub(super) async fn unblock(member: &Member, site: &SiteContext) -> anyhow::Result<()> {
+    if site.awaits_replay() && member.server.facts.get().replay == ReplayState::Paused {
+        end_pause(member).await?;
     }
-    end_blocking_queries(context).await
+    end_blocking_queries(member, site).await
 }
 
 /// Leaves a pause for too low a parameter to the restart, because PostgreSQL would exit on resuming it.
-async fn end_pause(context: &Context) -> anyhow::Result<()> {
-    check_pause(context).await?;
-    if !context.server.facts.get().is_below_floors {
-        resume_replay(&*context.server.session().await?).await?;
+async fn end_pause(member: &Member) -> anyhow::Result<()> {
+    check_pause(member).await?;
+    if !member.server.facts.get().is_below_floors {
+        resume_replay(&*member.server.session().await?).await?;
         tracing::warn!("resumed the paused replay, because this site takes over");
     }
     Ok(())
 }
 
-async fn end_blocking_queries(context: &Context) -> anyhow::Result<()> {
+async fn end_blocking_queries(member: &Member, site: &SiteContext) -> anyhow::Result<()> {
     let sessions =
-        end_blocking_sessions(&*context.server.session().await?, Suspects::OpenTransactions).await?;
+        end_blocking_sessions(&*member.server.session().await?, Suspects::OpenTransactions).await?;
     if sessions > 0 {
-        let why = if context.site.awaits_replay() {
+        let why = if site.awaits_replay() {
             "this site takes over"
-        } else if context.server.is_nearly_full() {
+        } else if member.server.is_nearly_full() {
             "less than a tenth of the volume is left"
         } else {
             "another member has become the primary"

@@ -12,16 +12,16 @@ use postgres::Session;
 use postgres::catalog::passwords::{Account, Difference, StoredPassword, apply};
 
 use crate::configuration::cluster_config::PasswordSecrets;
-use crate::member::context::Context;
+use crate::member::Member;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Applies the Secrets that have changed, and reports roles whose password still differs from their Secret.
-pub(crate) async fn apply_secrets(context: &Context) -> anyhow::Result<()> {
-    let run = context.server.facts.get().run;
-    let owner = &context.settings()?.init.owner;
-    let mut secrets = context.cluster_config.get().secrets().context("the Secrets were not read yet")?;
-    let session = Session::open(&context.server.layout, SQL_TIMEOUT).await?;
+pub(crate) async fn apply_secrets(member: &Member) -> anyhow::Result<()> {
+    let run = member.server.facts.get().run;
+    let owner = &member.settings()?.init.owner;
+    let mut secrets = member.cluster_config.get().secrets().context("the Secrets were not read yet")?;
+    let session = Session::open(&member.server.layout, SQL_TIMEOUT).await?;
     let mut changed = false;
     for (account, password) in accounts(owner, &secrets) {
         changed |= StoredPassword::read(&session, account).await?.differs_from_applied(password);
@@ -29,26 +29,26 @@ pub(crate) async fn apply_secrets(context: &Context) -> anyhow::Result<()> {
     if changed {
         // `secrets` comes from a watch, which may lag, and another leader may already have applied a newer
         // Secret. So read both Secrets from the API server before changing anything.
-        secrets = context.cluster_config.read_secrets(&context.calls, &context.config).await?;
+        secrets = member.cluster_config.read_secrets(&member.calls, &member.config).await?;
         for (account, password) in accounts(owner, &secrets) {
             if apply(&session, account, password).await? {
                 tracing::info!(role = account.role(), "a Secret was applied");
             }
         }
     }
-    let differ = describe_password_differences(context, &session).await?;
-    context.findings.set(Reason::PasswordsDiffer, differ);
-    *context.memory.compared_secrets.lock() = Some((run, secrets));
+    let differ = describe_password_differences(member, &session).await?;
+    member.findings.set(Reason::PasswordsDiffer, differ);
+    *member.memory.compared_secrets.lock() = Some((run, secrets));
     Ok(())
 }
 
 /// Describes each Secret whose password cannot be used to log in, with the cause and the remedy.
 pub(crate) async fn describe_password_differences(
-    context: &Context,
+    member: &Member,
     session: &Session,
 ) -> anyhow::Result<Option<String>> {
-    let Some(secrets) = context.cluster_config.get().secrets() else { return Ok(None) };
-    let owner = &context.settings()?.init.owner;
+    let Some(secrets) = member.cluster_config.get().secrets() else { return Ok(None) };
+    let owner = &member.settings()?.init.owner;
     let mut messages = Vec::new();
     for (account, password) in accounts(owner, &secrets) {
         let stored = StoredPassword::read(session, account).await?;
@@ -57,7 +57,7 @@ pub(crate) async fn describe_password_differences(
             continue;
         }
         if let Some(difference) = stored.difference(password).await {
-            messages.push(describe_difference(&context.config.cluster, account, difference));
+            messages.push(describe_difference(&member.config.cluster, account, difference));
         }
     }
     Ok((!messages.is_empty()).then(|| messages.join("; ")))
@@ -65,11 +65,11 @@ pub(crate) async fn describe_password_differences(
 
 /// At a standby site, names the Secrets whose passwords would replace the active site's at a takeover.
 pub(crate) async fn list_differing_secrets(
-    context: &Context,
+    member: &Member,
     session: &Session,
 ) -> anyhow::Result<Vec<String>> {
-    let secrets = context.cluster_config.get().secrets().context("the Secrets were not read yet")?;
-    let settings = context.settings()?;
+    let secrets = member.cluster_config.get().secrets().context("the Secrets were not read yet")?;
+    let settings = member.settings()?;
     let mut differing = Vec::new();
     for (account, password) in accounts(&settings.init.owner, &secrets) {
         let stored = StoredPassword::read(session, account).await?;
@@ -78,7 +78,7 @@ pub(crate) async fn list_differing_secrets(
         if stored.differs_from_applied(password)
             && matches!(difference, Some(Difference::NoPassword | Difference::Changed | Difference::Md5))
         {
-            differing.push(secret_of(&context.config.cluster, account));
+            differing.push(secret_of(&member.config.cluster, account));
         }
     }
     Ok(differing)

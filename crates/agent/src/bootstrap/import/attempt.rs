@@ -14,10 +14,11 @@ use tokio::sync::mpsc;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
 use super::{POLL_INTERVAL, late_writes, loading_server, own_thread, report, retries};
+use crate::bootstrap::BootstrapContext;
 use crate::bootstrap::first_start::{self, NewData};
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::bootstrap::{init_sql, initialise};
-use crate::member::context::Context;
+use crate::member::Member;
 
 const START_RETRY_PAUSE: Duration = Duration::from_secs(10);
 
@@ -30,14 +31,14 @@ pub(super) struct NamedObjects {
 }
 
 impl NamedObjects {
-    pub(super) async fn read(context: &Context, import: &Import, init: &Init) -> anyhow::Result<Self> {
-        let credentials = SourceCredentials::read(&context.calls, &context.config.namespace, import).await?;
-        Ok(Self { credentials, sql: init_sql::read_files(context, &init.sql).await? })
+    pub(super) async fn read(member: &Member, import: &Import, init: &Init) -> anyhow::Result<Self> {
+        let credentials = SourceCredentials::read(&member.calls, &member.config.namespace, import).await?;
+        Ok(Self { credentials, sql: init_sql::read_files(member, &init.sql).await? })
     }
 }
 
 pub(super) async fn run_attempt(
-    context: &Context,
+    context: &BootstrapContext,
     settings: Arc<MemberSettings>,
     import: &Import,
     objects: &NamedObjects,
@@ -64,7 +65,7 @@ pub(super) async fn run_attempt(
     let attempt = start_with_newest_spec(context, binaries).await?;
     first_start::provision_and_stop(context, &attempt, NewData::Imported(&attempt.sql)).await?;
     loading_server::ensure_stopped_cleanly(&context.server, binaries).await?;
-    context.memory.import.send_modify(|status| report::add_summary(status, source, copied));
+    context.import.send_modify(|status| report::add_summary(status, source, copied));
     Ok(())
 }
 
@@ -106,7 +107,7 @@ fn plan(source: ForeignServer, import: &Import, init: &Init) -> ImportPlan {
 /// Fails if a Secret changes during the check. A later change is a rotation, which must not cost the copy, so
 /// it applies to the next connections. A Secret that is gone or cannot be read changes nothing.
 async fn follow_credentials(
-    context: &Context,
+    context: &BootstrapContext,
     import: &Import,
     files: &CredentialFiles<'_>,
     mut used: SourceCredentials,
@@ -115,7 +116,7 @@ async fn follow_credentials(
         tokio::time::sleep(POLL_INTERVAL).await;
         let read = SourceCredentials::read(&context.calls, &context.config.namespace, import).await;
         if let Some(changed) = read.ok().filter(|now| *now != used) {
-            let phase = context.memory.import.borrow().phase;
+            let phase = context.import.borrow().phase;
             ensure!(retries::is_copying(phase), "a Secret of spec.bootstrap.import was changed meanwhile");
             changed.install(files, import)?;
             used = changed;
@@ -125,7 +126,10 @@ async fn follow_credentials(
 
 /// The spec may have been edited during the copy. The copy is kept until a mistake in that edit is corrected,
 /// and while the API server is unavailable.
-async fn start_with_newest_spec(context: &Context, binaries: &Binaries) -> anyhow::Result<InitAttempt> {
+async fn start_with_newest_spec(
+    context: &BootstrapContext,
+    binaries: &Binaries,
+) -> anyhow::Result<InitAttempt> {
     loop {
         let starting = async {
             let settings = context.settings()?;
@@ -135,7 +139,7 @@ async fn start_with_newest_spec(context: &Context, binaries: &Binaries) -> anyho
         };
         let started = Box::pin(starting).await;
         let obstacles = started.as_ref().err().map_or_default(report::describe_failure);
-        context.memory.import.send_modify(|status| status.obstacles = obstacles);
+        context.import.send_modify(|status| status.obstacles = obstacles);
         if started.is_ok() {
             return started;
         }

@@ -5,13 +5,13 @@ use api::{ImportSource, MemberSettings, ShortList};
 use import::{ImportReport, SourceChanges};
 
 use super::report;
+use crate::bootstrap::BootstrapContext;
 use crate::bootstrap::init_sql::wait_until_unwanted;
-use crate::member::context::Context;
 
 /// Returns once the spec accepts the writes, and fails if a restart asks for another copy. The copy is kept
 /// meanwhile, because the source's counters can raise a false alarm.
 pub(super) async fn wait_until_accepted(
-    context: &Context,
+    context: &BootstrapContext,
     began_with: &MemberSettings,
     source: ImportSource,
     copied: &ImportReport,
@@ -31,17 +31,14 @@ pub(super) async fn wait_until_accepted(
     );
     tracing::warn!(obstacle, "the imported copy stays closed");
     context.act_progress.forget();
-    context.memory.import.send_modify(|status| {
+    context.import.send_modify(|status| {
         report::add_summary(status, source, copied.clone());
         status.obstacles = [obstacle].into_iter().collect();
     });
     let why =
         wait_until_unwanted(context, |now| !accepts(now) && now.restarted_at == began_with.restarted_at)
             .await;
-    context
-        .memory
-        .import
-        .send_modify(|status| (status.report, status.obstacles) = (None, ShortList::default()));
+    context.import.send_modify(|status| (status.report, status.obstacles) = (None, ShortList::default()));
     ensure!(accepts(&*context.settings()?), why);
     Ok(())
 }

@@ -11,7 +11,7 @@ use postgres::settings::{GateState, WalRetention};
 
 use crate::acts::{start, stop};
 use crate::configuration::memory_limit::read_memory_limit;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::server::local_server::LocalServer;
 
 const PARAMETERS: &[&str] = &[
@@ -48,14 +48,10 @@ const PARAMETERS_FROM_17: &[&str] = &[
 /// The sessions of the agent, and those of the import beside its jobs.
 const OTHER_CONNECTIONS: u32 = 15;
 
-pub(super) async fn restart_for_load(
-    context: &Context,
-    binaries: &Binaries,
-    jobs: u16,
-) -> anyhow::Result<()> {
+pub(super) async fn restart_for_load(member: &Member, binaries: &Binaries, jobs: u16) -> anyhow::Result<()> {
     const CONNECTIONS: &str = "SELECT current_setting('max_connections')::int";
     const BYTES: &str = "SELECT pg_size_bytes(current_setting($1))";
-    let server = &context.server;
+    let server = &member.server;
     let connections: i32 = server.session().await?.value("read max_connections", CONNECTIONS, &[]).await?;
     let connections = connections.unsigned_abs().max(u32::from(jobs) + OTHER_CONNECTIONS);
     // The default limits of WAL could fill a small volume.
@@ -73,11 +69,11 @@ pub(super) async fn restart_for_load(
             .push(format!("maintenance_work_mem={}", sort_memory(limit, shared, jobs).min(wanted) >> 10));
     }
 
-    stop::stop_postgres(context, StopMode::Fast).await?;
+    stop::stop_postgres(member, StopMode::Fast).await?;
     server.facts.update(|facts| facts.names = Names::Alone);
-    start::write_configuration(context, None, &Names::Alone, GateState::Closed).await?;
-    start::launch_with_parameters(context, binaries, &parameters).await?;
-    start::wait_until_up(context).await
+    start::write_configuration(member, None, &Names::Alone, GateState::Closed).await?;
+    start::launch_with_parameters(member, binaries, &parameters).await?;
+    start::wait_until_up(member).await
 }
 
 /// The bytes that each job may sort in. Half of what is left stays for the processes themselves and for dirty pages.
@@ -87,20 +83,20 @@ fn sort_memory(limit: i64, shared: i64, jobs: u16) -> i64 {
 }
 
 /// Makes the copy durable. The flush has no time limit, because the kernel reports no progress.
-pub(super) async fn stop_and_flush(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
+pub(super) async fn stop_and_flush(member: &Member, binaries: &Binaries) -> anyhow::Result<()> {
     let flush = || {
-        context.act_progress.note("flushing the imported data", 0, None);
-        off_thread::sync_file_system(context.server.layout.data())
+        member.act_progress.note("flushing the imported data", 0, None);
+        off_thread::sync_file_system(member.server.layout.data())
     };
     // Behind gigabytes of unwritten pages, the stop could seem to stall and be ended by a kill.
     flush().await?;
-    stop_cleanly(context, binaries).await?;
+    stop_cleanly(member, binaries).await?;
     Ok(flush().await?)
 }
 
-pub(super) async fn stop_cleanly(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
-    stop::stop_postgres(context, StopMode::Fast).await?;
-    ensure_stopped_cleanly(&context.server, binaries).await
+pub(super) async fn stop_cleanly(member: &Member, binaries: &Binaries) -> anyhow::Result<()> {
+    stop::stop_postgres(member, StopMode::Fast).await?;
+    ensure_stopped_cleanly(&member.server, binaries).await
 }
 
 pub(super) async fn ensure_stopped_cleanly(server: &LocalServer, binaries: &Binaries) -> anyhow::Result<()> {

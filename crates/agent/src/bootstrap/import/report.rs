@@ -16,11 +16,12 @@ use postgres::Layout;
 use postgres::files::off_thread;
 
 use super::{retries, turn};
+use crate::bootstrap::BootstrapContext;
 use crate::configuration::cluster_config::write_private;
-use crate::member::context::Context;
+use crate::member::Member;
 use crate::routes::apply_status;
 
-pub(super) fn note_progress(context: &Context, progress: ImportProgress) {
+pub(super) fn note_progress(context: &BootstrapContext, progress: ImportProgress) {
     let ImportProgress { step, database, amounts } = progress;
     let (phase, what) = match step {
         ImportStep::Check => (ImportPhase::Checking, "checking the source of the import"),
@@ -34,7 +35,7 @@ pub(super) fn note_progress(context: &Context, progress: ImportProgress) {
     let rows = amounts.filter(|_| step == ImportStep::Rows);
     context.act_progress.note(what, rows.map_or(0, |it| it.bytes), rows.map(|it| it.total_bytes));
     let database = database.map(|name| text::printable(&name));
-    context.memory.import.send_modify(|status| {
+    context.import.send_modify(|status| {
         if status.phase != phase {
             tracing::info!(?phase, database, "the import has reached a phase");
         }
@@ -107,23 +108,23 @@ fn kept_file(layout: &Layout) -> PathBuf {
     layout.data().join("matriarch-import.json")
 }
 
-pub(super) async fn keep_with_data(context: &Context) -> anyhow::Result<()> {
+pub(super) async fn keep_with_data(context: &BootstrapContext) -> anyhow::Result<()> {
     write_private(kept_file(&context.server.layout), serde_json::to_vec(&turn::own_status(context))?).await?;
     Ok(())
 }
 
 /// Writes the final report again, before imported data first starts as the cluster's. If this member was away
 /// between its copy and its write of the record, the status is that of another member's attempt.
-pub(crate) async fn publish_kept(context: &Context) -> anyhow::Result<()> {
-    let file = kept_file(&context.server.layout);
+pub(crate) async fn publish_kept(member: &Member) -> anyhow::Result<()> {
+    let file = kept_file(&member.server.layout);
     let import = match tokio::fs::read(&file).await {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
         read => Some(serde_json::from_slice(&read?)?),
     };
     let status = PostgresClusterStatus { import, ..PostgresClusterStatus::default() };
-    let ClusterIdentity { name, namespace, uid, .. } = &context.settings()?.cluster;
+    let ClusterIdentity { name, namespace, uid, .. } = &member.settings()?.cluster;
     let written =
-        apply_status(&context.calls, FieldManager::IMPORT_STATUS, (namespace, name, uid), &status).await;
+        apply_status(&member.calls, FieldManager::IMPORT_STATUS, (namespace, name, uid), &status).await;
     written.context("the report of the import could not be written to the status")?;
     off_thread::remove(file).await?;
     Ok(())

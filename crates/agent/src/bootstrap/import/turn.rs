@@ -16,8 +16,9 @@ use kubernetes::{ErrorClass, FieldManager};
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, retries};
+use crate::bootstrap::BootstrapContext;
 use crate::bootstrap::other_members;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// Each report is a write to the API server (K19).
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -39,32 +40,32 @@ struct Sighting {
 }
 
 /// Returns the status as the last attempt of any member has left it.
-pub(super) async fn wait_for_turn(context: &Context) -> ImportStatus {
-    context.act_progress.forget();
+pub(super) async fn wait_for_turn(member: &Member) -> ImportStatus {
+    member.act_progress.forget();
     let mut last = Sighting { status: None, at: Instant::now() };
     loop {
-        match try_take_turn(context, &mut last).await {
+        match try_take_turn(member, &mut last).await {
             Ok(Some(status)) => return status,
-            Ok(None) => context.act_progress.forget(),
+            Ok(None) => member.act_progress.forget(),
             Err(error) => {
                 // The other member may have been unable to report too.
                 last.at = Instant::now();
-                context.act_progress.note("waiting to import", 0, None);
-                context.act_progress.note_obstacle(format!("{error:#}"), ABANDONED_AFTER);
+                member.act_progress.note("waiting to import", 0, None);
+                member.act_progress.note_obstacle(format!("{error:#}"), ABANDONED_AFTER);
             }
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-async fn try_take_turn(context: &Context, last: &mut Sighting) -> anyhow::Result<Option<ImportStatus>> {
-    let (cluster, stored) = read_status(context).await?;
+async fn try_take_turn(member: &Member, last: &mut Sighting) -> anyhow::Result<Option<ImportStatus>> {
+    let (cluster, stored) = read_status(member).await?;
     if let Some(status) = &stored {
-        if status.member == context.config.pod_name {
+        if status.member == member.config.pod_name {
             return Ok(stored);
         }
         if last.status != stored
-            || other_members::initialising(&context.channel).any(|it| it.0 == status.member)
+            || other_members::initialising(&member.channel).any(|it| it.0 == status.member)
         {
             *last = Sighting { status: stored.clone(), at: Instant::now() };
         }
@@ -72,20 +73,20 @@ async fn try_take_turn(context: &Context, last: &mut Sighting) -> anyhow::Result
             return Ok(None);
         }
     }
-    if other_members::is_lower_ordinal_initialising(context) {
+    if other_members::is_lower_ordinal_initialising(member) {
         return Ok(None);
     }
     // Read the record after the status, so that the swap cannot replace the report of the first leader.
-    let record = context.record.read_now().await.context("the record cannot be read")?;
+    let record = member.record.read_now().await.context("the record cannot be read")?;
     ensure!(!record.phase.has_data(), "another member was faster");
     let stored = stored.unwrap_or_default();
-    let taken = ImportStatus { member: context.config.pod_name.clone(), report: None, ..stored.clone() };
-    Ok((swap_status(context, &cluster, taken).await? == Publication::Stored).then_some(stored))
+    let taken = ImportStatus { member: member.config.pod_name.clone(), report: None, ..stored.clone() };
+    Ok((swap_status(member, &cluster, taken).await? == Publication::Stored).then_some(stored))
 }
 
 /// Reports each new phase, and the progress within it. Resolves when another member has the turn.
-pub(super) async fn report_until_lost(context: &Context) {
-    let (mut status, mut reported) = (context.memory.import.subscribe(), None);
+pub(super) async fn report_until_lost(context: &BootstrapContext) {
+    let (mut status, mut reported) = (context.import.subscribe(), None);
     loop {
         tokio::time::sleep(MIN_WRITE_INTERVAL).await;
         let new_phase = async { status.wait_for(|status| Some(status.phase) != reported).await.is_ok() };
@@ -100,7 +101,7 @@ pub(super) async fn report_until_lost(context: &Context) {
 }
 
 /// Resolves when the status is stored, which proves that this member still has the turn.
-pub(super) async fn publish(context: &Context) {
+pub(super) async fn publish(context: &BootstrapContext) {
     loop {
         match try_publish(context).await {
             Some(Publication::Stored) => return,
@@ -111,7 +112,7 @@ pub(super) async fn publish(context: &Context) {
 }
 
 /// Returns `None` after an error, which it logs.
-pub(super) async fn try_publish(context: &Context) -> Option<Publication> {
+pub(super) async fn try_publish(context: &BootstrapContext) -> Option<Publication> {
     let publishing = async {
         let (cluster, stored) = read_status(context).await?;
         let own = own_status(context);
@@ -126,8 +127,8 @@ pub(super) async fn try_publish(context: &Context) -> Option<Publication> {
 }
 
 /// Between attempts the status has no time, so that it does not change.
-pub(super) fn own_status(context: &Context) -> ImportStatus {
-    let status = context.memory.import.borrow().clone();
+pub(super) fn own_status(context: &BootstrapContext) -> ImportStatus {
+    let status = context.import.borrow().clone();
     let is_idle = matches!(status.phase, ImportPhase::Failed | ImportPhase::GivenUp);
     // A failure says nothing about settings that have not been tried yet.
     let has_failed = !status.obstacles.is_empty() && !retries::is_copying(status.phase);
@@ -142,22 +143,22 @@ pub(super) fn own_status(context: &Context) -> ImportStatus {
     }
 }
 
-async fn read_status(context: &Context) -> anyhow::Result<(Box<PostgresCluster>, Option<ImportStatus>)> {
-    let own = &context.settings()?.cluster;
+async fn read_status(member: &Member) -> anyhow::Result<(Box<PostgresCluster>, Option<ImportStatus>)> {
+    let own = &member.settings()?.cluster;
     let mut cluster: Box<PostgresCluster> =
-        Box::new(context.calls.get_status(&own.namespace, &own.name).await?);
+        Box::new(member.calls.get_status(&own.namespace, &own.name).await?);
     ensure!(cluster.metadata.uid.as_ref() == Some(&own.uid), "the PostgresCluster has been replaced");
     let status = cluster.status.take().and_then(|status| status.import).map(|it| *it);
     Ok((cluster, status))
 }
 
 async fn swap_status(
-    context: &Context,
+    member: &Member,
     read: &PostgresCluster,
     import: ImportStatus,
 ) -> anyhow::Result<Publication> {
     let status = PostgresClusterStatus { import: Some(import.into()), ..PostgresClusterStatus::default() };
-    match context.calls.swap_status(FieldManager::IMPORT_STATUS, read, &status).await {
+    match member.calls.swap_status(FieldManager::IMPORT_STATUS, read, &status).await {
         Ok(_) => Ok(Publication::Stored),
         Err(error) if error.class() == ErrorClass::Conflict => Ok(Publication::Conflict),
         Err(error) => Err(error).context("status.import cannot be written"),

@@ -10,7 +10,7 @@ use postgres::verification::dropped_database::{InvalidDatabase, WalSearch, list_
 use super::plan::RestorePlan;
 use super::recovery::ReplayEnd;
 use crate::backups::reading::source::Source;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// A drop lasts for one checkpoint. A database that became invalid more WAL ago was unusable in the original.
 const MAX_SEARCHED_BYTES: u64 = 4 << 30;
@@ -18,18 +18,18 @@ const MAX_SEARCHED_BYTES: u64 = 4 << 30;
 /// Returns the position at which the same commits are restored and no database is being dropped, or `None` if
 /// that is so at `end`. Fails with that position if commits lie after it, because only the user can choose.
 pub(super) async fn find_position(
-    context: &Context,
+    member: &Member,
     binaries: &Binaries,
     source: &Source<'_>,
     plan: &RestorePlan,
     end: &ReplayEnd,
 ) -> anyhow::Result<Option<Lsn>> {
-    let invalid = list_invalid(&*context.server.session().await?).await?;
+    let invalid = list_invalid(&*member.server.session().await?).await?;
     if invalid.is_empty() {
         return Ok(None);
     }
-    context.act_progress.note("looking for the position before DROP DATABASE", 0, None);
-    let directory = context.server.layout.unfinished_data();
+    member.act_progress.note("looking for the position before DROP DATABASE", 0, None);
+    let directory = member.server.layout.unfinished_data();
     tokio::fs::create_dir_all(&directory).await?;
     let search = WalSearch { binaries, directory, timeline: Timeline(plan.timeline), segment: end.size };
     let found = search_backwards(&search, source, invalid, plan.backup.lsn.stop.parse()?, end).await;

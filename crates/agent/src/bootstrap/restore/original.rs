@@ -13,7 +13,7 @@ use ha::Lsn;
 use jiff::Timestamp;
 use tokio::time::{Instant, sleep};
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// WAL is archived within this time after it was written: `archive_timeout` plus the time to push the file.
 const ARCHIVED_AFTER: Duration = Duration::from_secs(75);
@@ -56,7 +56,7 @@ pub(super) struct OriginalPosition {
 
 /// Without an answer, this function waits as long as a working cluster needs to archive the target.
 pub(super) async fn await_report(
-    context: &Context,
+    member: &Member,
     restore: &Restore,
     repository: &PgBackRest,
 ) -> anyhow::Result<OriginalReport> {
@@ -64,7 +64,7 @@ pub(super) async fn await_report(
     let target = restore.target.as_ref().and_then(|target| target.time.as_ref());
     let age = target.and_then(|time| Duration::try_from(Timestamp::now().duration_since(time.0)).ok());
     let (name, switch, stopped) = loop {
-        let original = context.settings()?.original.clone();
+        let original = member.settings()?.original.clone();
         let wait = match original.clone() {
             Some(api::settings::Original { name, position: Some(switch), stopped, .. }) => {
                 break (name, switch, stopped);
@@ -79,13 +79,13 @@ pub(super) async fn await_report(
                 None => OriginalReport::Silent { name: it.name },
             }));
         }
-        context.act_progress.note("waiting until the original has archived its WAL", 0, None);
+        member.act_progress.note("waiting until the original has archived its WAL", 0, None);
         sleep(POLL_INTERVAL).await;
     };
     let began = Instant::now();
     let has_segment = |info: backup::Info| info.last_segment() >= Some(switch.segment.as_str());
     while !stopped && began.elapsed() < SEGMENT_WAIT && !repository.info().await.is_ok_and(has_segment) {
-        context.act_progress.note("waiting until the original has archived its WAL", 0, None);
+        member.act_progress.note("waiting until the original has archived its WAL", 0, None);
         sleep(POLL_INTERVAL).await;
     }
     let lsn =

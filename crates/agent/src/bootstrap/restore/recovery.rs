@@ -21,7 +21,7 @@ use super::wal_fetch::{UnreadableFile, WalFetcher};
 use crate::acts::start;
 use crate::backups::reading::source::Source;
 use crate::bootstrap::init_attempt::Interrupted;
-use crate::member::context::Context;
+use crate::member::Member;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -48,42 +48,42 @@ pub(super) struct ReplayEnd {
 
 /// Replays the archive and promotes the server, which keeps running behind a closed gate.
 pub(super) async fn recover(
-    context: &Context,
+    member: &Member,
     binaries: &Binaries,
     source: &Source<'_>,
     plan: &RestorePlan,
     original: Option<&OriginalPosition>,
 ) -> anyhow::Result<ReplayEnd> {
-    let control = context.server.read_control_file(binaries).await?;
-    configure(context, &control).await?;
+    let control = member.server.read_control_file(binaries).await?;
+    configure(member, &control).await?;
 
-    let fetcher = WalFetcher::listen(context, source, plan, original, control.segment)?;
+    let fetcher = WalFetcher::listen(member, source, plan, original, control.segment)?;
     let (archive, mut target) = (fetcher.restore_command()?, plan.parameters());
     if original.is_some_and(|original| plan.last_segment.as_ref() < Some(&original.segment)) {
         // Reading ahead would wait for an unarchived segment, even if the target lies before that segment.
         target.push("recovery_prefetch=off".to_owned());
     }
     let replayed = tokio::select! {
-        replayed = replay(context, binaries, &archive, &target, || fetcher.is_fetching()) => replayed,
+        replayed = replay(member, binaries, &archive, &target, || fetcher.is_fetching()) => replayed,
         Err(error) = fetcher.serve() => return Err(error.context("cannot serve restore_command")),
     };
     let (is_target_found, unreadable) = (replayed.is_ok(), fetcher.unreadable());
     let last_commit = match (replayed, &unreadable) {
         (Ok(last_commit), _) => last_commit,
-        (Err(_), _) if plan.may_end_with_the_archive() && is_target_missing(context) => {
+        (Err(_), _) if plan.may_end_with_the_archive() && is_target_missing(member) => {
             let timeline = format!("recovery_target_timeline={}", plan.timeline);
-            replay(context, binaries, NO_ARCHIVE, &[timeline], || fetcher.is_fetching()).await?
+            replay(member, binaries, NO_ARCHIVE, &[timeline], || fetcher.is_fetching()).await?
         }
         (Err(_), Some(file)) => bail!("the archived file {} cannot be read: {}", file.name, file.error),
-        (Err(_), None) if is_target_missing(context) => bail!(
+        (Err(_), None) if is_target_missing(member) => bail!(
             "target: the archive ends before the target; correct the target, or set backup to one older than {}",
             plan.backup.label
         ),
         (Err(error), None) => return Err(error.context(Interrupted)),
     };
 
-    let control = context.server.read_control_file(binaries).await?;
-    let own = History::read(context.server.layout.wal(), control.reached()).await?;
+    let control = member.server.read_control_file(binaries).await?;
+    let own = History::read(member.server.layout.wal(), control.reached()).await?;
     let own = own.context("the restored database has no history file")?;
     let fork = own.ancestors.last().context("the restored database is on no timeline of its own")?;
     let history = own.up_to(fork.timeline);
@@ -99,21 +99,21 @@ pub(super) async fn recover(
 }
 
 /// Starts a server that has left its recovery before, as [`recover`] leaves it.
-pub(super) async fn start_again(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
-    let control = context.server.read_control_file(binaries).await?;
-    configure(context, &control).await?;
-    replay(context, binaries, NO_ARCHIVE, &[], || false).await.map(drop)
+pub(super) async fn start_again(member: &Member, binaries: &Binaries) -> anyhow::Result<()> {
+    let control = member.server.read_control_file(binaries).await?;
+    configure(member, &control).await?;
+    replay(member, binaries, NO_ARCHIVE, &[], || false).await.map(drop)
 }
 
-async fn configure(context: &Context, control: &ControlData) -> anyhow::Result<()> {
-    context.server.facts.reset();
-    context.server.facts.update(|facts| facts.names = Names::Alone);
-    start::write_configuration(context, Some(control), &Names::Alone, GateState::Closed).await
+async fn configure(member: &Member, control: &ControlData) -> anyhow::Result<()> {
+    member.server.facts.reset();
+    member.server.facts.update(|facts| facts.names = Names::Alone);
+    start::write_configuration(member, Some(control), &Names::Alone, GateState::Closed).await
 }
 
 /// Runs the server until it has left recovery. Returns the time of the last commit.
 async fn replay(
-    context: &Context,
+    member: &Member,
     binaries: &Binaries,
     restore_command: &str,
     target: &[String],
@@ -137,26 +137,26 @@ async fn replay(
         "lc_messages=C".to_owned(),
     ];
     parameters.extend_from_slice(target);
-    start::launch_with_parameters(context, binaries, &parameters).await?;
+    start::launch_with_parameters(member, binaries, &parameters).await?;
     let sample = || {
         // The server is idle while it waits for a file. The fetcher reports a wait that lasts too long.
-        let postmaster = context.server.postmaster.current_state().pid().filter(|_| !is_fetching());
+        let postmaster = member.server.postmaster.current_state().pid().filter(|_| !is_fetching());
         let work = postmaster.and_then(|pid| ProcessWork::of_server(i32::try_from(pid).ok()?));
         Sample { position: work.map(|work| work.run_time), patience: STALL_TIMEOUT }
     };
-    let replayed = run_unless_stalled(wait_for_end_of_recovery(context), sample);
+    let replayed = run_unless_stalled(wait_for_end_of_recovery(member), sample);
     replayed.await.map_err(|stalled| anyhow::anyhow!("the archive is not replayed: {stalled}"))?
 }
 
-async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<Timestamp>> {
+async fn wait_for_end_of_recovery(member: &Member) -> anyhow::Result<Option<Timestamp>> {
     loop {
-        if context.server.postmaster.current_state().pid().is_none() {
+        if member.server.postmaster.current_state().pid().is_none() {
             bail!(
                 "PostgreSQL ended while it replayed the archive: {}",
-                context.server.postmaster.start_errors()
+                member.server.postmaster.start_errors()
             );
         }
-        if let Ok(session) = Session::open(&context.server.layout, Duration::from_secs(5)).await {
+        if let Ok(session) = Session::open(&member.server.layout, Duration::from_secs(5)).await {
             ensure!(!in_recovery(&session).await?, "PostgreSQL accepts connections although it recovers");
             // A restored subscription uses the same replication slot as the original cluster's subscription,
             // and would consume changes that are meant for the original, or drop that slot.
@@ -175,7 +175,7 @@ async fn wait_for_end_of_recovery(context: &Context) -> anyhow::Result<Option<Ti
     }
 }
 
-fn is_target_missing(context: &Context) -> bool {
-    let is_gone = context.server.postmaster.current_state().pid().is_none();
-    is_gone && context.server.postmaster.start_errors().contains(TARGET_NOT_FOUND)
+fn is_target_missing(member: &Member) -> bool {
+    let is_gone = member.server.postmaster.current_state().pid().is_none();
+    is_gone && member.server.postmaster.start_errors().contains(TARGET_NOT_FOUND)
 }

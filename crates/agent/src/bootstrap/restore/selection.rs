@@ -15,7 +15,7 @@ use crate::backups::reading::reach;
 use crate::backups::reading::source::{self, SUBDIRECTORY};
 use crate::backups::reading::survey::{self, Contents, Found, Survey};
 use crate::bootstrap::earlier_backups::{self, owner_of};
-use crate::member::context::Context;
+use crate::member::Member;
 
 const NOT_KNOWN: &str = "the cluster is not created until the repository shows whether it has backups \
     of it (with a new bucket or prefix, it begins without its earlier data)";
@@ -35,15 +35,15 @@ pub(super) struct Selection<'a> {
 
 /// Returns `None` if the restore is optional, and no store shows a backup of this cluster.
 pub(super) async fn select<'a>(
-    context: &Context,
+    member: &Member,
     wanted: &'a MemberSettings,
     restore: &Restore,
 ) -> anyhow::Result<Option<Selection<'a>>> {
     let (spec, owner) = (source::repository(wanted)?, owner_of(wanted));
     let as_of = restore.repository_as_of.as_ref().map(|time| time.0);
-    let parent = open(&context.backups, spec, None, SUBDIRECTORY).await?.as_of(as_of);
+    let parent = open(&member.backups, spec, None, SUBDIRECTORY).await?.as_of(as_of);
     if restore.optional {
-        return Box::pin(select_from_chain(context, wanted, &parent, spec)).await;
+        return Box::pin(select_from_chain(member, wanted, &parent, spec)).await;
     }
     let uid = Box::pin(find_directory(&parent, spec, restore, owner)).await?;
     // A restore in place has compared the repositories with its original.
@@ -52,13 +52,13 @@ pub(super) async fn select<'a>(
     }
     let is_checked = earlier_backups::is_checked(wanted, restore);
     let awaited = if is_checked && !spec.read_only {
-        Some(Box::pin(earlier_backups::await_source(context, wanted, spec)).await?)
+        Some(Box::pin(earlier_backups::await_source(member, wanted, spec)).await?)
     } else {
         None
     };
     let is_source_surveyed = awaited.is_none() && !spec.read_only;
     let surveyed = repositories(wanted).filter(|it| it.name != spec.name || is_source_surveyed).collect();
-    let mut survey = Box::pin(Survey::read(&context.backups, surveyed, owner, Some(&uid))).await;
+    let mut survey = Box::pin(Survey::read(&member.backups, surveyed, owner, Some(&uid))).await;
     survey.answered.extend(awaited);
     if is_checked {
         earlier_backups::ensure_not_repeated(wanted, restore, &uid, &survey)?;
@@ -80,7 +80,7 @@ pub(super) async fn select<'a>(
     let last_segment = last_segment.as_deref();
     if is_newest_wanted
         && let Some(better) =
-            Box::pin(reach::find_better(&context.backups, &survey, spec, &uid, last_segment)).await
+            Box::pin(reach::find_better(&member.backups, &survey, spec, &uid, last_segment)).await
     {
         let (name, other) = (&spec.name, &better.contents.repository.name);
         bail!(
@@ -139,7 +139,7 @@ async fn find_directory(
 }
 
 async fn select_from_chain<'a>(
-    context: &Context,
+    member: &Member,
     wanted: &'a MemberSettings,
     parent: &PgBackRest,
     spec: &'a Repository,
@@ -167,12 +167,12 @@ async fn select_from_chain<'a>(
         );
     }
     let others = repositories(wanted).filter(|it| it.name != spec.name && !it.read_only).collect();
-    let mut survey = Box::pin(Survey::read(&context.backups, others, owner, None)).await;
+    let mut survey = Box::pin(Survey::read(&member.backups, others, owner, None)).await;
     survey.answered.insert(0, Contents { repository: spec, directories: all.clone() });
     if let Some(newest) = find_newest(&survey, owner)? {
         let Found { contents, directory } = newest;
         let last = directory.last_segment.as_deref();
-        let better = reach::find_better(&context.backups, &survey, contents.repository, &directory.uid, last);
+        let better = reach::find_better(&member.backups, &survey, contents.repository, &directory.uid, last);
         let best = Box::pin(better).await.unwrap_or(newest);
         return Ok(Some(selection_of(&survey, owner, best)));
     }

@@ -16,24 +16,24 @@ use postgres::verification::amcheck::{check_database, list_databases};
 use crate::acts::stop;
 use crate::backups::reading::backup_files::restore_processes;
 use crate::configuration::cluster_config::ClusterConfig;
-use crate::member::context::Context;
+use crate::member::Member;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const FAILED: &str = "the restored data does not pass its verification (use the image of the original, choose another backup, or set bootstrap.restore.skipVerification)";
 const NOT_REBUILT: &str = "the image sorts text differently than the original's did, and the indexes cannot be rebuilt (use the image of the original, or set spec.update.acceptCollationChangeOf to this image and follow docs/reference/collations.md)";
 
 /// Rebuilds nothing if the user accepts the change. Describes the changed collations that remain.
-pub(super) async fn rebuild_for_collations(context: &Context) -> anyhow::Result<Option<String>> {
-    let layout = &context.server.layout;
+pub(super) async fn rebuild_for_collations(member: &Member) -> anyhow::Result<Option<String>> {
+    let layout = &member.server.layout;
     let watch = |process| {
         let work = move |postmaster| ProcessWork::of_session(postmaster, process);
-        context.sample_work("rebuilding indexes for changed collations", STALL_TIMEOUT, work)
+        member.sample_work("rebuilding indexes for changed collations", STALL_TIMEOUT, work)
     };
     // Until there is data, the operator passes this on only if it names the cluster's image.
     let is_accepted = |known: &ClusterConfig| {
         known.settings.as_ref().is_some_and(|settings| settings.accept_collation_change_of.is_some())
     };
-    let mut config = context.cluster_config.subscribe();
+    let mut config = member.cluster_config.subscribe();
     tokio::select! {
         biased;
         true = async { config.wait_for(is_accepted).await.is_ok() } => {
@@ -45,39 +45,39 @@ pub(super) async fn rebuild_for_collations(context: &Context) -> anyhow::Result<
 }
 
 /// Checks the tables and indexes, stops the server, and checks the checksums.
-pub(super) async fn verify_and_stop(context: &Context, binaries: &Binaries) -> anyhow::Result<()> {
-    unless_skipped(context, Box::pin(check_structure(context))).await?;
-    stop::stop_postgres(context, StopMode::Fast).await?;
-    if context.server.read_control_file(binaries).await?.checksums {
-        let noted = |done, total| context.act_progress.note("checking the restored data", done, Some(total));
-        let data = context.server.layout.data();
-        unless_skipped(context, async { Ok(checksums::check(binaries, &data, STALL_TIMEOUT, noted).await?) })
+pub(super) async fn verify_and_stop(member: &Member, binaries: &Binaries) -> anyhow::Result<()> {
+    unless_skipped(member, Box::pin(check_structure(member))).await?;
+    stop::stop_postgres(member, StopMode::Fast).await?;
+    if member.server.read_control_file(binaries).await?.checksums {
+        let noted = |done, total| member.act_progress.note("checking the restored data", done, Some(total));
+        let data = member.server.layout.data();
+        unless_skipped(member, async { Ok(checksums::check(binaries, &data, STALL_TIMEOUT, noted).await?) })
             .await?;
     }
     Ok(())
 }
 
 /// Resolves when the restore's settings satisfy `condition`.
-pub(super) async fn wait_for_spec(context: &Context, condition: impl Fn(&Restore) -> bool) {
+pub(super) async fn wait_for_spec(member: &Member, condition: impl Fn(&Restore) -> bool) {
     let holds = |known: &ClusterConfig| {
         known.settings.as_ref().and_then(|settings| settings.restore.as_ref()).is_some_and(&condition)
     };
-    if context.cluster_config.subscribe().wait_for(holds).await.is_err() {
+    if member.cluster_config.subscribe().wait_for(holds).await.is_err() {
         std::future::pending::<()>().await;
     }
 }
 
-pub(super) fn chosen_processes(context: &Context) -> Option<u16> {
-    context.settings().ok()?.restore.as_ref()?.processes
+pub(super) fn chosen_processes(member: &Member) -> Option<u16> {
+    member.settings().ok()?.restore.as_ref()?.processes
 }
 
 async fn unless_skipped(
-    context: &Context,
+    member: &Member,
     check: impl Future<Output = anyhow::Result<()>>,
 ) -> anyhow::Result<()> {
     tokio::select! {
         biased;
-        () = wait_for_spec(context, |restore| restore.skip_verification) => {
+        () = wait_for_spec(member, |restore| restore.skip_verification) => {
             tracing::info!("the verification is skipped");
             Ok(())
         }
@@ -87,14 +87,14 @@ async fn unless_skipped(
 
 /// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation still differs: the
 /// user has accepted that, and can rebuild them only if the cluster opens.
-async fn check_structure(context: &Context) -> anyhow::Result<()> {
-    let layout = &context.server.layout;
+async fn check_structure(member: &Member) -> anyhow::Result<()> {
+    let layout = &member.server.layout;
     let collations = CollationSurvey::read(layout).await?;
-    let databases = list_databases(&*context.server.session().await?).await?;
-    let sessions = || restore_processes(chosen_processes(context));
+    let databases = list_databases(&*member.server.session().await?).await?;
+    let sessions = || restore_processes(chosen_processes(member));
     let watch = |process| {
         let work = move |postmaster| ProcessWork::of_session(postmaster, process);
-        context.sample_work("checking tables and indexes", STALL_TIMEOUT, work)
+        member.sample_work("checking tables and indexes", STALL_TIMEOUT, work)
     };
     for database in &databases {
         let skipped = collations.suspect_indexes(&database.to_string());

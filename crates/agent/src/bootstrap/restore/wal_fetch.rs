@@ -22,7 +22,7 @@ use crate::backups::reading::source::{Retries, Source};
 use crate::backups::wal::transfers::MAX_AT_ONCE;
 use crate::cli::archive_command::quote;
 use crate::cli::restore_command::{FETCHED, MISSING};
-use crate::member::context::Context;
+use crate::member::Member;
 
 const PROGRESS: &str = "replaying the archive";
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -32,7 +32,7 @@ const TOLERATED_WAIT: Duration = Duration::from_secs(600);
 const TOLERATED_HOLE: Duration = Duration::from_secs(240);
 
 pub(super) struct WalFetcher<'a> {
-    context: &'a Context,
+    member: &'a Member,
     source: &'a Source<'a>,
     plan: &'a RestorePlan,
     original: Option<&'a OriginalPosition>,
@@ -54,20 +54,20 @@ pub(super) struct UnreadableFile {
 impl<'a> WalFetcher<'a> {
     #[allow(clippy::disallowed_methods, reason = "the socket is in memory")]
     pub(super) fn listen(
-        context: &'a Context,
+        member: &'a Member,
         source: &'a Source<'a>,
         plan: &'a RestorePlan,
         original: Option<&'a OriginalPosition>,
         size: SegmentSize,
     ) -> anyhow::Result<Self> {
-        let socket = context.backups.archiving.directory.join("fetch");
+        let socket = member.backups.archiving.directory.join("fetch");
         // An earlier attempt may have left the socket behind.
         let _ = std::fs::remove_file(&socket);
         let listener =
             UnixListener::bind(&socket).with_context(|| format!("listening on {}", socket.display()))?;
-        context.act_progress.note(PROGRESS, 0, None);
+        member.act_progress.note(PROGRESS, 0, None);
         let (is_fetching, unreadable, missing) = Default::default();
-        Ok(Self { context, source, plan, original, size, socket, listener, is_fetching, unreadable, missing })
+        Ok(Self { member, source, plan, original, size, socket, listener, is_fetching, unreadable, missing })
     }
 
     pub(super) fn restore_command(&self) -> anyhow::Result<String> {
@@ -90,7 +90,7 @@ impl<'a> WalFetcher<'a> {
 
     /// Answers requests until the socket fails.
     pub(super) async fn serve(&self) -> anyhow::Result<std::convert::Infallible> {
-        let data = self.context.server.layout.data();
+        let data = self.member.server.layout.data();
         let mut directory = &self.source.repository;
         let mut reader = ReadAhead::new(directory, &data, self.size).await?;
         loop {
@@ -119,7 +119,7 @@ impl<'a> WalFetcher<'a> {
             return false;
         }
         let fetched = self.fetch_when_archived(reader, file, to).await;
-        self.context.act_progress.forget_obstacle();
+        self.member.act_progress.forget_obstacle();
         match fetched {
             Ok(true) => self.note_progress(file),
             Ok(false) => {
@@ -149,7 +149,7 @@ impl<'a> WalFetcher<'a> {
             if self.fetch_through_outages(reader, file, to).await? {
                 return Ok(true);
             }
-            let Some((start, original)) = awaited.zip(self.context.settings()?.original.clone()) else {
+            let Some((start, original)) = awaited.zip(self.member.settings()?.original.clone()) else {
                 return Ok(false);
             };
             let info = self.source.await_info().await.0;
@@ -208,7 +208,7 @@ impl<'a> WalFetcher<'a> {
             ),
             None => (format!("{waits}; {instead}"), TOLERATED_WAIT),
         };
-        self.context.act_progress.note_obstacle(why, tolerated);
+        self.member.act_progress.note_obstacle(why, tolerated);
     }
 
     fn note_progress(&self, file: &str) {
@@ -220,7 +220,7 @@ impl<'a> WalFetcher<'a> {
         if let Some(done) = bytes_until(Some(file)) {
             // A target may lie anywhere before the end of the archive.
             let total = bytes_until(self.plan.last_segment.as_deref()).filter(|_| !self.plan.has_target());
-            self.context.act_progress.note(PROGRESS, done, total);
+            self.member.act_progress.note(PROGRESS, done, total);
         }
     }
 }

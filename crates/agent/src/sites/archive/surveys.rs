@@ -17,8 +17,8 @@ use tokio::time::sleep;
 use super::contents::{Contents, LastSegment, read_contents, read_last_segment};
 use super::{Store, unless_silent};
 use crate::clock;
-use crate::member::context::Context;
 use crate::sites::SiteConfig;
+use crate::sites::SiteContext;
 
 const TICK: Duration = Duration::from_millis(200);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
@@ -81,7 +81,7 @@ impl Surveys {
     }
 }
 
-pub(in crate::sites) async fn keep_surveying(context: Arc<Context>, config: Arc<SiteConfig>) {
+pub(in crate::sites) async fn keep_surveying(context: Arc<SiteContext>, config: Arc<SiteConfig>) {
     loop {
         let Some(question) = current_question(&context, &config) else {
             // A restore that has just been ordered still reads the last answers.
@@ -113,7 +113,7 @@ pub(in crate::sites) async fn keep_surveying(context: Arc<Context>, config: Arc<
     }
 }
 
-fn current_question(context: &Context, config: &SiteConfig) -> Option<Question> {
+fn current_question(context: &SiteContext, config: &SiteConfig) -> Option<Question> {
     let orders = context.site.duties.borrow().orders;
     if orders.catch_up.is_none() && !orders.looks_for_backup {
         return None;
@@ -127,7 +127,7 @@ fn current_question(context: &Context, config: &SiteConfig) -> Option<Question> 
     is_restorable.then(|| Question { source, requested_at: orders.catch_up.map(|it| it.since) })
 }
 
-async fn survey(context: &Context, spec: &Repository, question: &Question) {
+async fn survey(context: &SiteContext, spec: &Repository, question: &Question) {
     let store = Store::new(spec.clone(), "search");
     let mut surveyor = Surveyor { context, store, source: &question.source };
     if question.requested_at.is_some() {
@@ -142,7 +142,7 @@ async fn survey(context: &Context, spec: &Repository, question: &Question) {
 }
 
 struct Surveyor<'a> {
-    context: &'a Context,
+    context: &'a SiteContext,
     store: Store,
     source: &'a StartNotice,
 }

@@ -16,15 +16,15 @@ use tokio::time::timeout;
 
 use super::{FeedProgress, TICK, is_allowed};
 use crate::clock;
-use crate::member::context::Context;
 use crate::sites::SiteConfig;
+use crate::sites::SiteContext;
 use crate::sites::archive::segments::Segment;
 
 const SWITCH_PATIENCE: Duration = Duration::from_secs(3);
 
 /// The part of a feed that all stores share.
 pub(super) struct Feeder<'a> {
-    pub(super) context: &'a Context,
+    pub(super) context: &'a SiteContext,
     pub(super) config: &'a SiteConfig,
     pub(super) start: StartNotice,
     pub(super) size: SegmentSize,
@@ -124,7 +124,7 @@ impl Feeder<'_> {
     /// Moves `file` into `pg_wal` as the segment after `at`, unless another store was quicker.
     pub(super) async fn install(&self, at: &Cursor, segment: Segment, file: PathBuf) -> anyhow::Result<()> {
         let context = self.context;
-        let lock = Arc::clone(&context.site.wal).lock_owned().await;
+        let lock = Arc::clone(&context.wal_lock).lock_owned().await;
         if !is_allowed(context, &self.start, self.run) {
             drop(lock);
             return std::future::pending().await;

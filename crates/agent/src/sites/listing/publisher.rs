@@ -11,7 +11,6 @@ use crate::sites::archive::Store;
 use crate::sites::duties::Duties;
 use crate::sites::group::folder::Folder;
 use crate::sites::group::{folder_name, notice_name};
-use crate::sites::is_standby_site;
 use crate::sites::report::{self, Standing};
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
@@ -53,7 +52,7 @@ pub(super) async fn keep_publishing(link: StoreLink<'_>) {
 /// standby site stays behind it until it has restored that backup.
 fn note_gap(link: StoreLink<'_>) {
     let context = link.context;
-    let gap_end = if is_standby_site(context) {
+    let gap_end = if context.is_standby_site() {
         None
     } else {
         let Some(gap) = context.backups.archiving.gaps().get(&link.spec.name).cloned() else { return };

@@ -9,7 +9,7 @@ use ha::{Announcement, Epoch, Instant, MemberName, Record};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
-use crate::member::context::Context;
+use crate::sites::SiteContext;
 
 /// Each change of the status makes the operator reconcile the cluster.
 const FIGURES_INTERVAL: Duration = Duration::from_secs(5);
@@ -24,7 +24,7 @@ pub(crate) struct ShownProgress {
     noted_at: Instant,
 }
 
-pub(crate) fn note_progress(context: &Context, members: &[&Announcement], now: Instant) {
+pub(crate) fn note_progress(context: &SiteContext, members: &[&Announcement], now: Instant) {
     let announced = members.iter().filter_map(|said| {
         let news = said.site.catch_up.as_ref()?;
         let member = said.member.name.clone();
@@ -48,7 +48,7 @@ pub(crate) fn note_progress(context: &Context, members: &[&Announcement], now: I
     });
 }
 
-pub(crate) fn describe(context: &Context, record: &Record) -> Option<SitePromotion> {
+pub(crate) fn describe(context: &SiteContext, record: &Record) -> Option<SitePromotion> {
     if record.is_standby_site() {
         let shown = context.site.shown_progress.borrow();
         let requested_in = record.carried_promotion().unwrap_or(record.epoch);

@@ -10,7 +10,8 @@ use ha::site::{StartNotice, Tenure};
 use super::TICK;
 use crate::backups::open;
 use crate::backups::reading::directories;
-use crate::member::context::Context;
+use crate::member::Member;
+use crate::sites::SiteContext;
 
 /// Listing costs money, and directories seldom go.
 const INTERVAL: Duration = Duration::from_secs(300);
@@ -27,7 +28,7 @@ pub(in crate::sites) struct DirectoryListing {
     names: Vec<String>,
 }
 
-pub(super) async fn keep_listing(context: &Context, store: &Repository) {
+pub(super) async fn keep_listing(context: &SiteContext, store: &Repository) {
     loop {
         tokio::time::sleep(TICK).await;
         let record = context.protocol.last_known_record();
@@ -47,8 +48,8 @@ pub(super) async fn keep_listing(context: &Context, store: &Repository) {
     }
 }
 
-async fn list(context: &Context, store: &Repository) -> anyhow::Result<Vec<String>> {
-    let root = open(&context.backups, store, None, &format!("directories-{}", store.name)).await?;
+async fn list(member: &Member, store: &Repository) -> anyhow::Result<Vec<String>> {
+    let root = open(&member.backups, store, None, &format!("directories-{}", store.name)).await?;
     directories::list(&root).await
 }
 

@@ -8,7 +8,7 @@ use postgres::Session;
 use postgres::settings::parameters::{built_in, in_use, slot_retention};
 use postgres::settings::{GateState, WalRetention};
 
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// Work fails when one of these is used up, and only a restart raises it.
 const NAMES: [&str; 9] = [
@@ -38,15 +38,15 @@ pub(super) async fn read_in_use(session: &Session) -> anyhow::Result<Limits> {
 /// running server would hide the difference, because a standby raises its limits to those of its primary
 /// (P19).
 pub(super) async fn find_lower(
-    context: &Context,
+    member: &Member,
     session: &Session,
     site: &str,
     reported: Limits,
 ) -> anyhow::Result<Option<String>> {
     let mut own = built_in(session, &NAMES).await?;
-    own.extend(context.configuration(None, &Names::Unknown, GateState::Closed)?.user.effective());
+    own.extend(member.configuration(None, &Names::Unknown, GateState::Closed)?.user.effective());
     // A partner before revision 5 reports no limits, but its WAL has the most important ones.
-    let mut active = context.server.facts.get().floors;
+    let mut active = member.server.facts.get().floors;
     active.extend(reported);
     Ok(describe_lower(site, &active, &parse(own)))
 }
@@ -66,12 +66,12 @@ fn describe_lower(site: &str, active: &Limits, own: &Limits) -> Option<String> {
 }
 
 pub(super) async fn find_short_retention(
-    context: &Context,
+    member: &Member,
     session: &Session,
     archive_timeout: Duration,
 ) -> anyhow::Result<Option<String>> {
-    let segment = context.server.segment_size().await?;
-    let for_archive = context.server.retention_with(segment).map(WalRetention::limit_for_absent_members);
+    let segment = member.server.segment_size().await?;
+    let for_archive = member.server.retention_with(segment).map(WalRetention::limit_for_absent_members);
     let bytes = slot_retention(session).await?.into_iter().chain(for_archive).min();
     Ok(bytes.and_then(|bytes| describe_retention(bytes / segment.bytes(), archive_timeout)))
 }

@@ -16,7 +16,7 @@ use postgres::catalog::scram::Verifier;
 use crate::acts::upkeep::passwords::list_differing_secrets;
 use crate::clock;
 use crate::databases::apply::read_wanted;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// The operator answers a new salt within this time, unless it is away or the cluster is paused.
 const ANSWER_TIME: Duration = Duration::from_secs(60);
@@ -43,11 +43,11 @@ impl PasswordComparison {
     /// Returns the warning of the standby site `site`. It goes into the stores, so it has only names.
     pub(super) async fn compare(
         &mut self,
-        context: &Context,
+        member: &Member,
         session: &Session,
         site: &str,
     ) -> anyhow::Result<Option<String>> {
-        self.read_coming(context).await?;
+        self.read_coming(member).await?;
         let names: Vec<&str> = self.coming.iter().map(|it| it.role.as_str()).collect();
         let present = read_role_passwords(session, &names).await?;
         self.salts = present
@@ -61,7 +61,7 @@ impl PasswordComparison {
         let is_overdue = self.unanswered_since.is_some_and(|since| now.since(since) >= ANSWER_TIME);
 
         let mut parts = Vec::new();
-        let secrets = list_differing_secrets(context, session).await?;
+        let secrets = list_differing_secrets(member, session).await?;
         if !secrets.is_empty() {
             parts.push(format!(
                 "a takeover by {site} would lock clients out, because it has other passwords in {}: store the \
@@ -85,12 +85,12 @@ impl PasswordComparison {
         Ok((!parts.is_empty()).then(|| parts.join("; ")))
     }
 
-    async fn read_coming(&mut self, context: &Context) -> anyhow::Result<()> {
-        let version = context.cluster_config.get().databases;
+    async fn read_coming(&mut self, member: &Member) -> anyhow::Result<()> {
+        let version = member.cluster_config.get().databases;
         if version.is_none() {
             self.coming.clear();
         } else if version != self.version {
-            let wanted = read_wanted(&context.calls, &context.config.namespace, &context.config.cluster);
+            let wanted = read_wanted(&member.calls, &member.config.namespace, &member.config.cluster);
             self.coming = wanted.await?.coming_passwords;
         }
         self.version = version;

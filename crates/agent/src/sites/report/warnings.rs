@@ -12,8 +12,8 @@ use serde::{Deserialize, Serialize};
 use super::limits::{self, Limits};
 use super::passwords::PasswordComparison;
 use super::{Standing, TICK};
-use crate::member::context::Context;
-use crate::sites::{SiteConfig, is_standby_site};
+use crate::sites::SiteConfig;
+use crate::sites::SiteContext;
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -86,7 +86,7 @@ impl TakeoverChecks {
 }
 
 /// Every member checks, so that a change of the reporter does not interrupt a warning.
-pub(super) async fn keep_checking(context: &Context, config: &SiteConfig) {
+pub(super) async fn keep_checking(context: &SiteContext, config: &SiteConfig) {
     let mut comparison = PasswordComparison::default();
     loop {
         tokio::time::sleep(TICK).await;
@@ -104,7 +104,7 @@ pub(super) async fn keep_checking(context: &Context, config: &SiteConfig) {
 }
 
 async fn check(
-    context: &Context,
+    context: &SiteContext,
     config: &SiteConfig,
     comparison: &mut PasswordComparison,
     checks: &mut TakeoverChecks,
@@ -113,7 +113,7 @@ async fn check(
     let site = &config.spec.name;
     let short_retention =
         limits::find_short_retention(context, &session, config.spec.archive_timeout.as_std()).await?;
-    if !is_standby_site(context) {
+    if !context.is_standby_site() {
         let limits_in_use = limits::read_in_use(&session).await?;
         *checks = TakeoverChecks { limits_in_use, short_retention, ..TakeoverChecks::default() };
         return Ok(());
@@ -130,7 +130,7 @@ async fn check(
     Ok(())
 }
 
-fn limits_of_partner(context: &Context) -> Option<Limits> {
+fn limits_of_partner(context: &SiteContext) -> Option<Limits> {
     let record = context.protocol.last_known_record()?;
     let facts = context.site.facts.borrow();
     facts.group.partner(&record).map(|report| report.standing.outlook.limits.clone())

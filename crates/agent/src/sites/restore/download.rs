@@ -18,7 +18,7 @@ use crate::acts::repair::clone::COPY_CONTROL_FILE_TIMEOUT;
 use crate::backups::reading::backup_files::{BackupCopy, measure};
 use crate::clock;
 use crate::member::act_progress::ActProgress;
-use crate::member::context::Context;
+use crate::sites::SiteContext;
 use crate::sites::archive::segments::{Segment, SegmentReader};
 use crate::sites::archive::surveys::RETRY_PERIOD;
 use crate::sites::archive::{Silent, Store, unless_silent, wait_for_answer};
@@ -34,7 +34,7 @@ pub(super) const RESERVE_BYTES: u64 = 128 << 20;
 pub(super) struct NoRoom;
 
 pub(super) struct Download<'a> {
-    pub(super) context: &'a Context,
+    pub(super) context: &'a SiteContext,
     pub(super) stores: &'a [Repository],
     pub(super) chosen: &'a ChosenBackup,
     pub(super) into: PathBuf,

@@ -22,9 +22,10 @@ use super::download::{Download, NoRoom, RESERVE_BYTES, free_bytes};
 use super::{adopt_copy, choose_backup, copy_end};
 use crate::acts::stop::stop_postgres;
 use crate::backups::reading::backup_files::measure;
-use crate::member::context::Context;
+use crate::member::Member;
+use crate::sites::SiteConfig;
+use crate::sites::SiteContext;
 use crate::sites::duties::Duties;
-use crate::sites::{SiteConfig, is_standby_site};
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
@@ -58,7 +59,7 @@ fn marker(layout: &Layout) -> PathBuf {
     layout.state_directory().join("staged-copy.json")
 }
 
-fn publish(context: &Context, staged: &StagedCopy) {
+fn publish(context: &SiteContext, staged: &StagedCopy) {
     context
         .site
         .facts
@@ -70,13 +71,13 @@ fn is_ordered(duties: &Duties) -> bool {
 }
 
 /// Unlike the orders, this holds from an agent's start, so that a restart keeps the files staged so far.
-fn is_promotion_pending(context: &Context) -> bool {
-    let order = context.settings().ok().and_then(|it| it.site_order);
+fn is_promotion_pending(member: &Member) -> bool {
+    let order = member.settings().ok().and_then(|it| it.site_order);
     let Some(SiteOrder::Promote { epoch, .. }) = order else { return false };
-    context.protocol.last_known_record().is_some_and(|it| it.admits_site_request(ha::Epoch(epoch)))
+    member.protocol.last_known_record().is_some_and(|it| it.admits_site_request(ha::Epoch(epoch)))
 }
 
-pub(in crate::sites) async fn stage_when_asked(context: Arc<Context>, config: Arc<SiteConfig>) {
+pub(in crate::sites) async fn stage_when_asked(context: Arc<SiteContext>, config: Arc<SiteConfig>) {
     let mut may_have_files = true;
     loop {
         if let Err(error) = Box::pin(take_step(&context, &config, &mut may_have_files)).await {
@@ -87,9 +88,13 @@ pub(in crate::sites) async fn stage_when_asked(context: Arc<Context>, config: Ar
     }
 }
 
-async fn take_step(context: &Context, config: &SiteConfig, may_have_files: &mut bool) -> anyhow::Result<()> {
+async fn take_step(
+    context: &SiteContext,
+    config: &SiteConfig,
+    may_have_files: &mut bool,
+) -> anyhow::Result<()> {
     let _turn = context.site.restoring.lock().await;
-    if is_standby_site(context) && interrupted_exchange(context).await?.is_some() {
+    if context.is_standby_site() && interrupted_exchange(context).await?.is_some() {
         publish(context, &StagedCopy::Exchanging);
         return Ok(());
     }
@@ -111,13 +116,13 @@ async fn take_step(context: &Context, config: &SiteConfig, may_have_files: &mut 
     Ok(())
 }
 
-fn plan(context: &Context) -> Option<(ChosenBackup, CopyEnd)> {
+fn plan(context: &SiteContext) -> Option<(ChosenBackup, CopyEnd)> {
     let facts = context.site.facts.borrow();
     choose_backup(context, &facts).zip(copy_end(context, &facts))
 }
 
 async fn stage(
-    context: &Context,
+    context: &SiteContext,
     config: &SiteConfig,
     chosen: &ChosenBackup,
     present: &CopyEnd,
@@ -154,7 +159,7 @@ async fn stage(
 }
 
 /// Replaces the data directory by the staged copy.
-pub(crate) async fn install(context: &Context) -> anyhow::Result<()> {
+pub(crate) async fn install(context: &SiteContext) -> anyhow::Result<()> {
     let _turn = context.site.restoring.lock().await;
     if let Some(source) = interrupted_exchange(context).await? {
         return complete_exchange(context, source).await;
@@ -168,7 +173,7 @@ pub(crate) async fn install(context: &Context) -> anyhow::Result<()> {
         record.is_standby_site() && context.promise.get().promotion_source(&record) == Some(&*source),
         "the active site has changed meanwhile"
     );
-    let _wal = context.site.wal.lock().await;
+    let _wal = context.wal_lock.lock().await;
     let present = copy_end(context, &context.site.facts.borrow());
     ensure!(present == Some(passes), "the present copy has received WAL meanwhile");
 
@@ -181,15 +186,15 @@ pub(crate) async fn install(context: &Context) -> anyhow::Result<()> {
 }
 
 /// The start notice of the new copy, if an exchange has begun and not ended.
-pub(super) async fn interrupted_exchange(context: &Context) -> anyhow::Result<Option<StartNotice>> {
-    let file = marker(&context.server.layout);
-    if !context.promise.get().rewinding || !tokio::fs::try_exists(&file).await? {
+pub(super) async fn interrupted_exchange(member: &Member) -> anyhow::Result<Option<StartNotice>> {
+    let file = marker(&member.server.layout);
+    if !member.promise.get().rewinding || !tokio::fs::try_exists(&file).await? {
         return Ok(None);
     }
     Ok(Some(serde_json::from_slice(&tokio::fs::read(file).await?)?))
 }
 
-pub(super) async fn complete_exchange(context: &Context, source: StartNotice) -> anyhow::Result<()> {
+pub(super) async fn complete_exchange(context: &SiteContext, source: StartNotice) -> anyhow::Result<()> {
     let layout = &context.server.layout;
     let staged = layout.staged_data();
     if tokio::fs::try_exists(&staged).await? {
@@ -204,7 +209,7 @@ pub(super) async fn complete_exchange(context: &Context, source: StartNotice) ->
 
 /// The marker goes first, because without the staged directory it says that the data directory is the new
 /// one.
-pub(super) async fn discard(context: &Context) -> anyhow::Result<()> {
+pub(super) async fn discard(context: &SiteContext) -> anyhow::Result<()> {
     publish(context, &StagedCopy::Incomplete);
     remove_marker(&context.server.layout).await?;
     let staged = context.server.layout.staged_data();

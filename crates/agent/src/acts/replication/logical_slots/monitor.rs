@@ -17,9 +17,10 @@ use postgres::replication::logical_slots::sync::{
 };
 use postgres::replication::logical_slots::{SlotInventory, SlotSurvey};
 
-use super::{check_whether_rules_apply, rules_apply, survey_and_store, walsenders};
+use super::{check_whether_rules_apply, survey_and_store, walsenders};
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
+use crate::member::logical_slots::{is_enabled, rules_apply};
 
 const INTERVAL: Duration = Duration::from_millis(500);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -30,32 +31,32 @@ const MAX_REMINDER_PAUSE: Duration = Duration::from_secs(10);
 const FIRST_WARNING_AFTER: Duration = Duration::from_secs(5);
 const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 
-pub(crate) async fn start(context: &Arc<Context>) -> anyhow::Result<()> {
+pub(crate) async fn start(member: &Arc<Member>) -> anyhow::Result<()> {
     // PostgreSQL may have kept running while the agent restarted.
-    if let Err(error) = check_whether_rules_apply(context).await {
+    if let Err(error) = check_whether_rules_apply(member).await {
         // The agent must run, to report a damaged volume. Each start of PostgreSQL checks again.
         tracing::warn!(error = format!("{error:#}"), "it is unknown whether the volume has logical slots");
     }
-    if context.server.postmaster.current_state().pid().is_some() {
+    if member.server.postmaster.current_state().pid().is_some() {
         // This caches the server's version, from which the first decision learns whether slots can fail over.
-        context.server.binaries()?;
+        member.server.binaries()?;
     }
-    tokio::spawn(run(Arc::clone(context)));
+    tokio::spawn(run(Arc::clone(member)));
     Ok(())
 }
 
-async fn run(context: Arc<Context>) {
+async fn run(member: Arc<Member>) {
     let mut session = None;
     let mut reminder = Reminder::default();
     let mut warn_at = None;
     loop {
         tokio::time::sleep(INTERVAL).await;
-        if !rules_apply(&context) {
+        if !rules_apply(&member) {
             session = None;
-            context.server.facts.update(|facts| facts.logical_slots = None);
+            member.server.facts.update(|facts| facts.logical_slots = None);
             continue;
         }
-        let Err(error) = Box::pin(maintain_slots(&context, &mut session, &mut reminder)).await else {
+        let Err(error) = Box::pin(maintain_slots(&member, &mut session, &mut reminder)).await else {
             warn_at = None;
             continue;
         };
@@ -69,34 +70,34 @@ async fn run(context: Arc<Context>) {
 
 /// One round of the poll. `kept_session` spares the next round a login.
 async fn maintain_slots(
-    context: &Context,
+    member: &Member,
     kept_session: &mut Option<Session>,
     reminder: &mut Reminder,
 ) -> anyhow::Result<()> {
-    let facts = context.server.facts.get();
+    let facts = member.server.facts.get();
     let accepts_connections = facts.primary_started.or(facts.standby_started).is_some();
-    if !accepts_connections || facts.stopping || context.server.postmaster.current_state().pid().is_none() {
+    if !accepts_connections || facts.stopping || member.server.postmaster.current_state().pid().is_none() {
         return Ok(());
     }
     let session = match kept_session.take().filter(Session::is_reusable) {
         Some(session) => session,
-        None => Session::open(&context.server.layout, SQL_TIMEOUT).await?,
+        None => Session::open(&member.server.layout, SQL_TIMEOUT).await?,
     };
     let session = &*kept_session.insert(session);
     if facts.primary_started.is_some() {
-        walsenders::end_harmful(context, session).await?;
+        walsenders::end_harmful(member, session).await?;
     }
-    let found = survey_and_store(context, session).await?;
+    let found = survey_and_store(member, session).await?;
     // The leader has just stored the slots' names, from which a later leader learns which slots it has lost.
     // So the rules may end only after a survey without slots, or a dropped slot would count as lost.
-    if super::is_enabled(context) || found.inventory.slots.is_empty() {
-        check_whether_rules_apply(context).await?;
+    if is_enabled(member) || found.inventory.slots.is_empty() {
+        check_whether_rules_apply(member).await?;
     }
     if found.is_standby {
-        maintain_standby_copies(context, session, &found, reminder).await
+        maintain_standby_copies(member, session, &found, reminder).await
     } else if facts.gate == Gate::Open && found.inventory.can_fail_over {
-        hasten_standby_copies(context, session, &found.inventory, reminder).await?;
-        enable_failover(context, session, &found.inventory).await
+        hasten_standby_copies(member, session, &found.inventory, reminder).await?;
+        enable_failover(member, session, &found.inventory).await
     } else {
         Ok(())
     }
@@ -105,12 +106,12 @@ async fn maintain_slots(
 /// On the leader, logs the running transactions while a member that could be elected lacks a ready copy. A new copy
 /// gets ready only once the slot's consumer has passed such a WAL record.
 async fn hasten_standby_copies(
-    context: &Context,
+    member: &Member,
     session: &Session,
     inventory: &SlotInventory,
     reminder: &mut Reminder,
 ) -> anyhow::Result<()> {
-    let (heard, settings) = (context.channel.heard(), context.settings()?);
+    let (heard, settings) = (member.channel.heard(), member.settings()?);
     let lacks_copy = |slot: &String| {
         let mut electable =
             heard.iter().filter(|(name, _)| settings.member(&name.0).is_some_and(|it| it.electable));
@@ -126,13 +127,13 @@ async fn hasten_standby_copies(
 /// On the leader, sets `failover` on every slot, because standbys copy no others. One slot's error does not hold
 /// up the rest.
 async fn enable_failover(
-    context: &Context,
+    member: &Member,
     session: &Session,
     inventory: &SlotInventory,
 ) -> anyhow::Result<()> {
     let mut outcome = Ok(());
     for slot in inventory.valid().filter(|slot| !slot.is_failover) {
-        match make_failover_slot(&context.server.layout, session, &slot.name, SQL_TIMEOUT).await {
+        match make_failover_slot(&member.server.layout, session, &slot.name, SQL_TIMEOUT).await {
             Ok(()) => tracing::info!(
                 slot = slot.name,
                 "made a logical slot a failover slot, which disconnects its consumer; enable a subscription with disable_on_error again"
@@ -145,14 +146,14 @@ async fn enable_failover(
 
 /// On a standby, removes what hinders PostgreSQL's slot sync worker, notes whether it works, and wakes it.
 async fn maintain_standby_copies(
-    context: &Context,
+    member: &Member,
     session: &Session,
     found: &SlotSurvey,
     reminder: &mut Reminder,
 ) -> anyhow::Result<()> {
     // A slot that was made on this server would make the worker fail. But a former leader keeps its slots while
     // it may lead again, which is until its successor has committed its epoch. A passive member never leads.
-    if context.config.is_passive() || follows_committed_leader(context) {
+    if member.config.is_passive() || follows_committed_leader(member) {
         for slot in &found.unsynced {
             tracing::info!(slot, "dropping a slot that is no copy of the leader's");
             drop_on_standby(session, slot).await?;
@@ -162,7 +163,7 @@ async fn maintain_standby_copies(
     // The worker exits at the first slot that it cannot copy, and the copies then go stale although they look
     // ready. That counts only while this standby streams, because no worker can copy without a primary.
     let is_failing = !ready.is_empty() && !is_worker_copying(session).await?;
-    context.server.facts.update(|facts| {
+    member.server.facts.update(|facts| {
         let since = facts.slots_uncopied_since.unwrap_or_else(clock::now);
         facts.slots_uncopied_since = (is_failing && facts.is_streaming).then_some(since);
     });
@@ -174,8 +175,8 @@ async fn maintain_standby_copies(
     Ok(())
 }
 
-fn follows_committed_leader(context: &Context) -> bool {
-    let (state, facts) = (context.record.get(), context.server.facts.get());
+fn follows_committed_leader(member: &Member) -> bool {
+    let (state, facts) = (member.record.get(), member.server.facts.get());
     state
         .record()
         .zip(facts.upstream)

@@ -7,12 +7,12 @@ use postgres::Session;
 use postgres::replication::logical_slots::consumers::{Sender, max_senders, senders};
 
 use crate::clock;
-use crate::member::context::Context;
+use crate::member::Member;
 
 /// A peer that has been silent for longer is not trying to connect.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
-pub(super) async fn end_harmful(context: &Context, session: &Session) -> anyhow::Result<()> {
+pub(super) async fn end_harmful(member: &Member, session: &Session) -> anyhow::Result<()> {
     let (all, limit) = tokio::try_join!(senders(session), max_senders(session))?;
     for sender in all.iter().filter(|sender| sender.poses_as_member()) {
         tracing::warn!(
@@ -23,7 +23,7 @@ pub(super) async fn end_harmful(context: &Context, session: &Session) -> anyhow:
         sender.end(session).await?;
     }
     if let Some(newest) = all.iter().find(|sender| sender.is_logical)
-        && all.len() + needed_senders(context, &all) > limit
+        && all.len() + needed_senders(member, &all) > limit
     {
         tracing::warn!(
             role = newest.role,
@@ -36,8 +36,8 @@ pub(super) async fn end_harmful(context: &Context, session: &Session) -> anyhow:
 }
 
 /// How many more walsenders the members need now. This one needs one to make a failover slot.
-fn needed_senders(context: &Context, all: &[Sender]) -> usize {
-    let (heard, now) = (context.channel.heard(), clock::now());
+fn needed_senders(member: &Member, all: &[Sender]) -> usize {
+    let (heard, now) = (member.channel.heard(), clock::now());
     let of_peers = heard.values().filter(|peer| now.since(peer.heard_at) < HEARD_WITHIN).map(|peer| {
         let role = ha::types::application_name(peer.announcement.member.incarnation);
         let needed: usize = match peer.announcement.condition {
@@ -47,7 +47,7 @@ fn needed_senders(context: &Context, all: &[Sender]) -> usize {
         };
         needed.saturating_sub(all.iter().filter(|sender| sender.role == role).count())
     });
-    let slots = context.server.facts.get().logical_slots;
+    let slots = member.server.facts.get().logical_slots;
     let alters =
         slots.is_some_and(|slots| slots.can_fail_over && slots.valid().any(|slot| !slot.is_failover));
     of_peers.sum::<usize>() + usize::from(alters)
