@@ -104,8 +104,11 @@ pub(crate) const HOUSE_RULES: [HouseRule; 11] = [
     ("a main.rs of at most 40 lines", long_mains),
     ("every module says what it is for", undocumented),
     ("names without Manager, Helper or Utils", vague_names),
-    ("at most 15 modules in a folder of the crates agent and postgres", agent_parts::crowded_folders),
-    ("only the agent's loop and acts take its whole context", agent_parts::context_outside_acts),
+    (
+        "at most 15 modules in a folder of agent, import and postgres, and 20 at the agent's top",
+        agent_parts::crowded_folders,
+    ),
+    ("the agent's member and reporting import no feature", agent_parts::upward_imports),
     ("no test that cargo would not run", unrun_tests::find),
     ("every link leads somewhere", links::broken),
 ];
@@ -301,12 +304,11 @@ mod tests {
         write("tests/e2e/src/main.rs", &format!("//! Long.\n{}", "\n".repeat(MAX_LINES)));
         write("xtask/src/main.rs", "//! Good.\n");
         for number in 0..16 {
-            write(
-                &format!("crates/agent/src/acts/act_{number}.rs"),
-                "//! Good.\nuse crate::acts::context::Context;\n",
-            );
+            write(&format!("crates/agent/src/acts/act_{number}.rs"), "//! Good.\nuse crate::sites;\n");
         }
-        write("crates/agent/src/backups.rs", "//! Greedy.\nuse crate::acts::context::Context;\n");
+        write("crates/agent/src/member.rs", "//! Greedy.\nuse crate::{clock, sites};\n");
+        write("crates/agent/src/reporting.rs", "//! Good, unlike [`crate::sites`].\nuse crate::member;\n");
+        write("crates/import/src/lib.rs", "//! Good.\n");
         write("Cargo.toml", "[package]\nname = 'a'\n[lib]\ntest = false\n");
         write("src/lib.rs", "//! Untested.\n#[cfg(test)]\n");
         write("README.md", "[Gone](gone.md)\n");
