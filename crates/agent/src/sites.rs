@@ -30,8 +30,8 @@ use ha::site::SiteStep;
 
 pub(crate) use duties::{assign_duties, is_partner_switching};
 pub(crate) use feed::without_feed;
+use shared::config::SiteConfig;
 pub(crate) use shared::{SiteContext, SiteFacts};
-use tasks::SiteConfig;
 pub(crate) use tasks::start;
 pub(crate) use tenure::prepare_opening;
 pub(crate) use view::add_to_view;

@@ -21,9 +21,8 @@ use jiff::Timestamp;
 use postgres::files::binaries::Binaries;
 use tokio::time::Instant;
 
-use super::BootstrapContext;
 use super::init_sql::wait_until_unwanted;
-use super::{initialise, restore};
+use super::{BootstrapContext, initialise, restore};
 use crate::acts::stop;
 use crate::member::Member;
 use attempt::NamedObjects;

@@ -15,9 +15,8 @@ use postgres::command::initdb::{Initdb, LocaleProvider};
 use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
 
-use super::BootstrapContext;
 use super::first_start::{self, NewData};
-use super::{earlier_backups, import, init_sql, restore};
+use super::{BootstrapContext, earlier_backups, import, init_sql, restore};
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
 use crate::clock;
 use crate::member::Member;

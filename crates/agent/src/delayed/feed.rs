@@ -10,10 +10,9 @@ use postgres::replication::spool::replay::{self, ReplayProgress};
 use postgres::replication::spool::search::{Rest, Search};
 use postgres::replication::spool::{Spool, SpoolError};
 
-use super::ShadowContext;
 use super::receiver::STREAMS_AFTER;
 use super::schedule::Schedule;
-use super::{OpenSpool, has_usable_copy};
+use super::{OpenSpool, ShadowContext, has_usable_copy};
 use crate::clock;
 use crate::member::Member;
 

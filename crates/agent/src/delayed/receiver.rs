@@ -13,8 +13,7 @@ use postgres::replication::spool::receiver::Receiver;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 
-use super::Shadow;
-use super::ShadowContext;
+use super::{Shadow, ShadowContext};
 use crate::clock;
 
 const VOLUME_INTERVAL: Duration = Duration::from_millis(500);

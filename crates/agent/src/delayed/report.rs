@@ -6,11 +6,10 @@ use ha::{Decision, Instant, Lsn, Postgres, Reason, View};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 
-use super::ShadowContext;
-use super::ShadowState;
 use super::feed::STUCK_AFTER;
 use super::receiver::STREAMS_AFTER;
 use super::schedule::Schedule;
+use super::{ShadowContext, ShadowState};
 use crate::reporting::member_problem::Problem;
 
 #[derive(Debug)]

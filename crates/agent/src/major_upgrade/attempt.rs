@@ -8,8 +8,7 @@ use ha::{AttemptStep, Position, Upstream};
 use postgres::command::controldata::ClusterState;
 use postgres::upgrade::{self, Converter};
 
-use super::UpgradeContext;
-use super::{check, continuity, pause_clock, timed};
+use super::{UpgradeContext, check, continuity, pause_clock, timed};
 use crate::acts::stop;
 use crate::backups::major_upgrade::LastWal;
 use crate::member::Member;

@@ -13,8 +13,7 @@ use postgres::settings::{GateState, ServerSettings, UserParameters};
 use postgres::upgrade::{CodeTrust, Converter, PoolParameters, Trial};
 use tokio::time::{Instant, timeout};
 
-use super::UpgradeContext;
-use super::{UpgradeState, millis, obstacles, timed};
+use super::{UpgradeContext, UpgradeState, millis, obstacles, timed};
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::backups;
 use crate::configuration::server_settings::ConfigInputs;

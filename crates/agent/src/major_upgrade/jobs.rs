@@ -10,9 +10,8 @@ use api::major_upgrade::{UpgradeReport, UpgradeSettings};
 use ha::{AttemptStep, Decision, Gate, Instant, Reason, Record, Role, View};
 use tokio::task::JoinHandle;
 
-use super::UpgradeContext;
 use super::state::is_committed;
-use super::{UpgradeState, check, obstacles, outcome, timed};
+use super::{UpgradeContext, UpgradeState, check, obstacles, outcome, timed};
 use crate::backups::major_upgrade::is_backing_up;
 use crate::protocol_state::reader::known_record;
 

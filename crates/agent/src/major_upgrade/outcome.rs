@@ -9,8 +9,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use postgres::{Layout, upgrade};
 
-use super::UpgradeContext;
-use super::{continuity, pause_clock};
+use super::{UpgradeContext, continuity, pause_clock};
 use crate::clock;
 use crate::supervisor::next_container::ProgramsEnded;
 

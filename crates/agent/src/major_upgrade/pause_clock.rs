@@ -7,8 +7,7 @@ use std::path::PathBuf;
 
 use ha::Instant;
 
-use super::UpgradeContext;
-use super::millis;
+use super::{UpgradeContext, millis};
 use crate::clock;
 use crate::configuration::agent_config::Directories;
 

@@ -1,5 +1,6 @@
 //! Reads the WAL and the backups of a tenure and of its ancestors, from whichever store has them.
 
+pub(super) mod answers;
 pub(super) mod contents;
 pub(super) mod segments;
 mod silence;

@@ -3,20 +3,10 @@
 use ha::site::{CopyState, SiteOrders};
 use ha::{Announcement, Condition, Instant, Postgres, View};
 
-use super::SiteContext;
-use super::promotion;
+use super::shared::Duties;
+use super::{SiteContext, promotion};
 use crate::peers::peer_presence::is_present;
 use crate::peers::site_reporter::is_reporter;
-
-#[derive(Clone, Copy, Default, PartialEq)]
-pub(super) struct Duties {
-    pub(super) orders: SiteOrders,
-    pub(super) is_reporter: bool,
-    /// Whether this member lists the group regularly.
-    pub(super) polls: bool,
-    /// A switchover or a promotion is under way.
-    pub(super) hurries: bool,
-}
 
 /// Whether the partner reports that it prepares a switchover. Only the reporter reads that regularly.
 pub(crate) fn is_partner_switching(context: &SiteContext) -> bool {

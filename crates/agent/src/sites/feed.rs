@@ -20,8 +20,7 @@ use postgres::wal::timeline_history::History;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-use super::SiteContext;
-use super::{SiteConfig, promotion};
+use super::{SiteConfig, SiteContext, promotion};
 use crate::member::Member;
 use feeder::{Cursor, Feeder};
 pub(super) use progress::FeedProgress;

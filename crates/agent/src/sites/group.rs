@@ -1,6 +1,7 @@
 //! What the stores have shown of the group, and what follows from all of them together.
 
 pub(super) mod folder;
+pub(super) mod site_report;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,7 +11,7 @@ use ha::{Instant, Lsn, Record};
 use jiff::Timestamp;
 
 use super::SiteConfig;
-use super::report::SiteReport;
+use super::group::site_report::SiteReport;
 use crate::clock;
 use folder::{FileFlaw, Folder};
 

@@ -13,12 +13,11 @@ use api::Repository;
 use ha::Instant;
 use tokio::time::{sleep, timeout};
 
-use super::SiteConfig;
-use super::SiteContext;
 use super::archive::Store;
-use super::duties::Duties;
 use super::group::folder::Folder;
 use super::group::{Listing, StoreFacts};
+use super::shared::Duties;
+use super::{SiteConfig, SiteContext};
 use crate::clock;
 use look::{Look, LookDepth};
 
@@ -192,7 +191,7 @@ mod tests {
     use super::*;
     use crate::samples::{assert_kept, files_below, read};
     use crate::sites::group::notice_name;
-    use crate::sites::report::SiteReport;
+    use crate::sites::group::site_report::SiteReport;
 
     #[test]
     fn released_notices_and_reports_are_read() {

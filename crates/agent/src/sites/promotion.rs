@@ -10,9 +10,8 @@ use ha::site::{CatchUp, CatchUpStep, Feed, PromotionFigures};
 use postgres::replication::spool::replay;
 use tokio::time::{sleep, timeout};
 
-use super::SiteContext;
-use super::archive::surveys::{Extent, Surveys};
-use super::{SiteFacts, feed, restore};
+use super::archive::answers::{Extent, Surveys};
+use super::{SiteContext, SiteFacts, feed, restore};
 use crate::clock;
 use offers::{Comparison, OwnCopy};
 

@@ -1,4 +1,4 @@
-//! What a site reports to its partner, and the task that keeps `status.site` up to date.
+//! Composes what a site reports to its partner, and keeps `status.site` up to date.
 
 mod directories;
 mod limits;
@@ -15,90 +15,22 @@ use api::health::Reason;
 use api::settings::ClusterIdentity;
 use api::site::{SiteOrder, SiteStatus};
 use futures::future::join_all;
-use ha::site::Tenure;
-use ha::{Instant, Lsn, Position};
-use jiff::{SignedDuration, Timestamp};
+use ha::{Instant, Lsn};
+use jiff::Timestamp;
 use kubernetes::FieldManager;
 use postgres::Layout;
 use postgres::replication::spool::replay;
-use serde::{Deserialize, Serialize};
 
-use super::SiteContext;
-use super::{SiteConfig, status};
+use super::group::site_report::{RECENT, SiteReport, Standing, TOLERATED_LAG};
+use super::{SiteConfig, SiteContext, status};
 use crate::clock;
 use crate::member::Member;
 use crate::routes::apply_status;
-pub(super) use directories::DirectoryListings;
-use warnings::Outlook;
-pub(super) use warnings::TakeoverChecks;
 
 const TICK: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
 /// Each write of the status makes the operator reconcile the cluster.
 const FIGURES_INTERVAL: Duration = Duration::from_secs(30);
-const RECENT: Duration = Duration::from_secs(60);
-pub(super) const TOLERATED_LAG: Duration = Duration::from_secs(300);
-
-/// Stores keep this as JSON, so a new field needs a serde default.
-#[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct SiteReport {
-    pub(super) time: Timestamp,
-    pub(super) standing: Standing,
-    /// How far the leader has written, or the best electable member of a standby site has replayed.
-    pub(super) position: Option<Lsn>,
-    /// The start of the segment that the leader was writing five minutes ago, or when it began to lead.
-    pub(super) due: Option<Lsn>,
-    pub(super) last_commit: Option<Timestamp>,
-}
-
-/// The part of a report whose changes are written at once.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
-pub(super) struct Standing {
-    pub(super) site: String,
-    pub(super) cluster_uid: String,
-    pub(super) origin: String,
-    pub(super) tenure: Tenure,
-    pub(super) is_active: bool,
-    pub(super) serves: bool,
-    pub(super) has_position: bool,
-    pub(super) is_switching: bool,
-    pub(super) awaits_rescue: bool,
-    /// This standby site is asked to take over. Its notice may follow only hours later.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_promoting: bool,
-    /// `spec.site` was removed at this active site. The last report of a site that has left still says so.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    pub(super) is_leaving: bool,
-    /// What must be equal at both sites, each after its name for users.
-    pub(super) profile: Vec<(String, String)>,
-    #[serde(default, skip_serializing_if = "Outlook::is_empty")]
-    pub(super) outlook: Outlook,
-}
-
-impl SiteReport {
-    pub(super) fn is_younger_than(&self, age: Duration) -> bool {
-        SignedDuration::try_from(age).is_ok_and(|age| Timestamp::now().duration_since(self.time) < age)
-    }
-
-    pub(super) fn is_recent(&self) -> bool {
-        self.is_younger_than(RECENT)
-    }
-}
-
-#[derive(Clone, Copy, Default)]
-pub(super) struct Measurements {
-    pub(super) serves: bool,
-    pub(super) is_switching: bool,
-    pub(super) awaits_rescue: bool,
-    pub(super) position: Option<Lsn>,
-    /// This member's own replay.
-    pub(super) replayed: Option<Position>,
-    due: Option<Lsn>,
-    last_commit: Option<Timestamp>,
-}
 
 /// Returns this site's report, or `None` until the stored record has a tenure.
 pub(super) fn compose(context: &SiteContext, config: &SiteConfig) -> Option<SiteReport> {

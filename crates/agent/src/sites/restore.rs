@@ -13,8 +13,7 @@ use postgres::Layout;
 use postgres::command::{basebackup::install_clone, rewind};
 use postgres::files::off_thread;
 
-use super::SiteContext;
-use super::{SiteConfig, SiteFacts};
+use super::{SiteConfig, SiteContext, SiteFacts};
 use crate::acts::repair::clone::remove_unfinished;
 use crate::acts::stop::stop_postgres;
 use crate::backups::major_upgrade::forget_old_archive;

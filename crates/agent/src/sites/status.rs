@@ -12,7 +12,7 @@ use ha::{Phase, Record};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use super::group::Group;
-use super::report::{SiteReport, TOLERATED_LAG};
+use super::group::site_report::{SiteReport, TOLERATED_LAG};
 use super::{SiteConfig, SiteFacts};
 use crate::clock;
 pub(super) use conflict::find_shared_name;

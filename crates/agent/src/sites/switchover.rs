@@ -14,10 +14,9 @@ use postgres::failover::promote::switch_segment;
 use postgres::wal::SegmentSize;
 use tokio::time::{sleep, timeout};
 
-use super::SiteContext;
 use super::last_wal::written_repositories;
 use super::status::{WAY_OUT, find_shared_name};
-use super::{SiteConfig, report};
+use super::{SiteConfig, SiteContext, report};
 use crate::acts::stop::checkpoints::{ForgetProgress, write_paced, write_until_short};
 use crate::clock;
 

@@ -2,37 +2,11 @@
 
 use std::sync::Arc;
 
-use api::Repository;
-use api::site::Site;
 use ha::site::Feed;
 use tokio::task::JoinSet;
 
-use super::SiteContext;
 use super::group::Group;
-use super::{archive, feed, listing, promotion, report, restore, switchover};
-use crate::configuration::cluster_config::ClusterConfig;
-
-/// The part of the settings that the tasks rely on. They restart when it changes.
-#[derive(PartialEq)]
-pub(super) struct SiteConfig {
-    pub(super) spec: Site,
-    pub(super) group: String,
-    pub(super) stores: Vec<Repository>,
-    pub(super) version: i32,
-}
-
-impl SiteConfig {
-    pub(super) fn of(config: &ClusterConfig) -> Option<Self> {
-        let settings = config.settings.as_ref()?;
-        let spec = settings.site.as_deref()?.clone();
-        Some(Self {
-            group: spec.group_of(&settings.cluster.namespace, &settings.cluster.name),
-            stores: settings.backup.iter().flat_map(api::Backup::site_stores).cloned().collect(),
-            version: settings.version,
-            spec,
-        })
-    }
-}
+use super::{SiteConfig, SiteContext, archive, feed, listing, promotion, report, restore, switchover};
 
 pub(crate) async fn start(context: &Arc<SiteContext>) {
     let served_lately = report::has_served_lately(&context.server.layout).await;

@@ -5,10 +5,9 @@ use api::site::{SiteOrder, SiteRemoval};
 use ha::site::{Departure, SiteRequest, SiteRequestKind, SiteView};
 use ha::{Epoch, Instant, Postgres, Record, View};
 
-use super::SiteContext;
+use super::group::site_report::TOLERATED_LAG;
 use super::group::{Group, StoreFacts};
-use super::report::TOLERATED_LAG;
-use super::{promotion, restore};
+use super::{SiteContext, promotion, restore};
 
 pub(crate) fn add_to_view(context: &SiteContext, wanted: &MemberSettings, view: &mut View) {
     let Some(spec) = &wanted.site else { return };

@@ -14,10 +14,9 @@ use tokio::sync::mpsc;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
 use super::{POLL_INTERVAL, late_writes, loading_server, own_thread, report, retries};
-use crate::bootstrap::BootstrapContext;
 use crate::bootstrap::first_start::{self, NewData};
 use crate::bootstrap::init_attempt::{InitAttempt, InitSql};
-use crate::bootstrap::{init_sql, initialise};
+use crate::bootstrap::{BootstrapContext, init_sql, initialise};
 use crate::member::Member;
 
 const START_RETRY_PAUSE: Duration = Duration::from_secs(10);

@@ -16,8 +16,7 @@ use kubernetes::{ErrorClass, FieldManager};
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, retries};
-use crate::bootstrap::BootstrapContext;
-use crate::bootstrap::other_members;
+use crate::bootstrap::{BootstrapContext, other_members};
 use crate::member::Member;
 
 /// Each report is a write to the API server (K19).

@@ -3,83 +3,23 @@
 //! A promotion asks only once where the archive ends, which fixes its goal even if the partner still writes.
 //! The backups are listed again and again, because they come and go, and a listing may fail.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use api::Repository;
 use futures::future::join_all;
-use ha::Instant;
 use ha::site::StartNotice;
-use postgres::wal::timeline_history::History;
 use tokio::time::sleep;
 
-use super::contents::{Contents, LastSegment, read_contents, read_last_segment};
+use super::answers::{Extent, Question, RETRY_PERIOD, Survey, Surveys};
+use super::contents::{Contents, read_contents, read_last_segment};
 use super::{Store, unless_silent};
 use crate::clock;
-use crate::sites::SiteConfig;
-use crate::sites::SiteContext;
+use crate::sites::{SiteConfig, SiteContext};
 
 const TICK: Duration = Duration::from_millis(200);
 const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// For how long a promotion asks again for a file that cannot be read.
-pub(crate) const RETRY_PERIOD: Duration = Duration::from_secs(30);
-
-#[derive(Debug, Clone, PartialEq)]
-pub(crate) struct Question {
-    pub(crate) source: StartNotice,
-    /// When this member learnt of the promotion. `None` if it only looks for a backup.
-    pub(crate) requested_at: Option<Instant>,
-}
-
-#[derive(Debug, Clone)]
-pub(crate) struct Surveys {
-    pub(crate) question: Question,
-    /// By the name of the store.
-    pub(crate) stores: BTreeMap<String, Survey>,
-}
-
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Survey {
-    /// When the store was asked, and then when it last answered, up to its first `contents`.
-    pub(crate) heard_at: Instant,
-    pub(crate) extent: Extent,
-    pub(crate) contents: Option<Contents>,
-}
-
-/// How far a store's archive reached at the request.
-#[derive(Debug, Clone, Default)]
-pub(crate) enum Extent {
-    #[default]
-    Unknown,
-    Empty,
-    Until(LastSegment),
-}
-
-impl Survey {
-    /// During a promotion, a failed listing takes nothing back, because that would cancel a running restore.
-    fn update(&mut self, mut contents: Contents, question: &Question) {
-        if let Some(known) = self.contents.take()
-            && contents.error.is_some()
-            && question.requested_at.is_some()
-        {
-            contents.history = contents.history.or(known.history);
-            if contents.backups.iter().map(|it| it.end).max() < known.backups.iter().map(|it| it.end).max() {
-                contents.backups = known.backups;
-            }
-        }
-        self.contents = Some(contents);
-    }
-}
-
-impl Surveys {
-    /// The newest history that any store has shown.
-    pub(crate) fn history(&self) -> Option<&History> {
-        let histories = self.stores.values().filter_map(|it| it.contents.as_ref()?.history.as_ref());
-        histories.max_by_key(|it| it.timeline)
-    }
-}
 
 pub(in crate::sites) async fn keep_surveying(context: Arc<SiteContext>, config: Arc<SiteConfig>) {
     loop {

@@ -16,9 +16,8 @@ use tokio::time::timeout;
 
 use super::{FeedProgress, TICK, is_allowed};
 use crate::clock;
-use crate::sites::SiteConfig;
-use crate::sites::SiteContext;
 use crate::sites::archive::segments::Segment;
+use crate::sites::{SiteConfig, SiteContext};
 
 const SWITCH_PATIENCE: Duration = Duration::from_secs(3);
 

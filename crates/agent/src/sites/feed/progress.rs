@@ -6,7 +6,7 @@ use std::time::Duration;
 use ha::site::Tenure;
 use ha::{Instant, Position};
 
-use crate::sites::archive::surveys::RETRY_PERIOD;
+use crate::sites::archive::answers::RETRY_PERIOD;
 
 /// How long a store that lags or fails may take to deliver a segment, once another has a backup beyond it.
 const GAP_PATIENCE: Duration = Duration::from_secs(30);

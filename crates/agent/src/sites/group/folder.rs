@@ -7,7 +7,7 @@ use ha::Instant;
 use ha::site::Notices;
 use jiff::Timestamp;
 
-use crate::sites::report::SiteReport;
+use crate::sites::group::site_report::SiteReport;
 
 /// A throttled write takes up to 20 s, so a report that is older on arrival has another cause.
 const LATE: Duration = Duration::from_secs(30);

@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use super::{STATUS, SWEEP_INTERVAL};
 use crate::clock;
 use crate::sites::group::folder::{FileFlaw, Folder, GroupFile};
+use crate::sites::group::site_report::SiteReport;
 use crate::sites::group::{Listing, is_folder_of};
-use crate::sites::report::SiteReport;
 
 /// A folder is quiet once its cluster has missed four reports.
 const QUIET_AFTER: Duration = Duration::from_secs(60);

@@ -8,10 +8,11 @@ use tokio::time::sleep;
 use super::{HURRIED_INTERVAL, LOOK_INTERVAL, STATUS, StoreAccess, StoreLink, TICK, is_due};
 use crate::clock;
 use crate::sites::archive::Store;
-use crate::sites::duties::Duties;
 use crate::sites::group::folder::Folder;
+use crate::sites::group::site_report::Standing;
 use crate::sites::group::{folder_name, notice_name};
-use crate::sites::report::{self, Standing};
+use crate::sites::report;
+use crate::sites::shared::Duties;
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(15);
 

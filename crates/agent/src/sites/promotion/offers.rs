@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use ha::Instant;
 use ha::site::StoreOffer;
 
-use crate::sites::archive::surveys::{Extent, Survey, Surveys};
+use crate::sites::archive::answers::{Extent, Survey, Surveys};
 use crate::sites::feed::FeedProgress;
 use crate::sites::restore::choice::{BackupChoice, CopyEnd, FailedBackups};
 

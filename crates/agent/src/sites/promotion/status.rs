@@ -5,24 +5,15 @@ use std::time::Duration;
 
 use api::site::{PromotionStep, SitePromotion};
 use ha::site::{CatchUpStep, PromotionFigures, PromotionOutcome, Shortfall};
-use ha::{Announcement, Epoch, Instant, MemberName, Record};
+use ha::{Announcement, Epoch, Instant, Record};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 
 use crate::sites::SiteContext;
+use crate::sites::shared::ShownProgress;
 
 /// Each change of the status makes the operator reconcile the cluster.
 const FIGURES_INTERVAL: Duration = Duration::from_secs(5);
-
-/// The announcement of the member that a promotion waits for.
-#[derive(Clone)]
-pub(crate) struct ShownProgress {
-    member: MemberName,
-    epoch: Epoch,
-    step: CatchUpStep,
-    figures: PromotionFigures,
-    noted_at: Instant,
-}
 
 pub(crate) fn note_progress(context: &SiteContext, members: &[&Announcement], now: Instant) {
     let announced = members.iter().filter_map(|said| {

@@ -1,6 +1,6 @@
 //! Finds the directories of earlier tenures. Only users delete them, so the status names those that are left.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use api::Repository;
@@ -12,21 +12,12 @@ use crate::backups::open;
 use crate::backups::reading::directories;
 use crate::member::Member;
 use crate::sites::SiteContext;
+use crate::sites::shared::{DirectoryListing, DirectoryListings};
 
 /// Listing costs money, and directories seldom go.
 const INTERVAL: Duration = Duration::from_secs(300);
 /// The status has room for this many.
 const MAX_NAMED: usize = 32;
-
-/// The last listing of each store, by its name.
-pub(in crate::sites) type DirectoryListings = BTreeMap<String, DirectoryListing>;
-
-/// The directories in one store.
-pub(in crate::sites) struct DirectoryListing {
-    /// The number of the tenure during which the store was listed.
-    tenure: u16,
-    names: Vec<String>,
-}
 
 pub(super) async fn keep_listing(context: &SiteContext, store: &Repository) {
     loop {
@@ -94,7 +85,7 @@ mod tests {
             ancestors: [tenure(1, "east"), tenure(2, "west")].map(|tenure| Ancestor { tenure, fork }).into(),
         };
         let names = ["another", "east-t03", "west-t02"].map(str::to_owned).into();
-        let listings = BTreeMap::from([("a".to_owned(), DirectoryListing { tenure: 3, names })]);
+        let listings = DirectoryListings::from([("a".to_owned(), DirectoryListing { tenure: 3, names })]);
         assert_eq!(find_earlier(&start, "east", ["a"], &listings), ["west-t02"]);
         assert_eq!(find_earlier(&start, "east", ["a", "silent"], &listings), ["west-t02", "east"]);
     }

@@ -9,6 +9,7 @@ use postgres::settings::parameters::{built_in, in_use, slot_retention};
 use postgres::settings::{GateState, WalRetention};
 
 use crate::member::Member;
+use crate::sites::group::site_report::Limits;
 
 /// Work fails when one of these is used up, and only a restart raises it.
 const NAMES: [&str; 9] = [
@@ -23,8 +24,6 @@ const NAMES: [&str; 9] = [
     "max_worker_processes",
 ];
 const SHORTEST_RETENTION_MINUTES: u64 = 180;
-
-pub(super) type Limits = BTreeMap<String, u64>;
 
 fn parse(values: BTreeMap<String, String>) -> Limits {
     values.into_iter().filter_map(|(name, value)| Some((name, value.trim().parse().ok()?))).collect()

@@ -2,50 +2,22 @@
 //!
 //! None of this is in a report's `profile`, because a difference there refuses a switchover.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use api::site::{SiteRole, SiteStatus, SiteWarning, SiteWarningReason};
 use postgres::Session;
-use serde::{Deserialize, Serialize};
 
-use super::limits::{self, Limits};
 use super::passwords::PasswordComparison;
-use super::{Standing, TICK};
-use crate::sites::SiteConfig;
-use crate::sites::SiteContext;
+use super::{TICK, limits};
+use crate::sites::group::site_report::{Limits, Outlook, Standing};
+use crate::sites::shared::TakeoverChecks;
+use crate::sites::{SiteConfig, SiteContext};
 
 const INTERVAL: Duration = Duration::from_secs(10);
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The API server refuses a status beyond these sizes.
 const MAX_WARNINGS: usize = 16;
 const MAX_CHARS: usize = 2048;
-
-/// What a site tells its partner about a takeover. Stores keep this unencrypted.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", default)]
-pub(in crate::sites) struct Outlook {
-    /// The active site reports the limits that it runs with.
-    limits: Limits,
-    /// The standby site reports what its takeover would change.
-    warnings: Vec<SiteWarning>,
-}
-
-impl Outlook {
-    pub(super) fn is_empty(&self) -> bool {
-        *self == Self::default()
-    }
-}
-
-/// The last result of each check. A check that fails keeps its result, because nothing was corrected.
-#[derive(Clone, Default)]
-pub(in crate::sites) struct TakeoverChecks {
-    limits_in_use: Limits,
-    passwords: Option<String>,
-    role_salts: BTreeMap<String, String>,
-    lower_limits: Option<String>,
-    short_retention: Option<String>,
-}
 
 fn warning(reason: SiteWarningReason, message: Option<&str>) -> Option<SiteWarning> {
     Some(SiteWarning { reason, message: message?.chars().take(MAX_CHARS).collect() })

@@ -9,8 +9,8 @@ use ha::{Instant, Position};
 use postgres::wal::SegmentSize;
 use postgres::wal::timeline_history::History;
 
+use crate::sites::archive::answers::Surveys;
 use crate::sites::archive::contents::ListedBackup;
-use crate::sites::archive::surveys::Surveys;
 
 /// After this many failures without progress, a backup holds up no promotion and costs no member its copy.
 const MAX_ATTEMPTS: u32 = 2;

@@ -19,8 +19,8 @@ use crate::backups::reading::backup_files::{BackupCopy, measure};
 use crate::clock;
 use crate::member::act_progress::ActProgress;
 use crate::sites::SiteContext;
+use crate::sites::archive::answers::RETRY_PERIOD;
 use crate::sites::archive::segments::{Segment, SegmentReader};
-use crate::sites::archive::surveys::RETRY_PERIOD;
 use crate::sites::archive::{Silent, Store, unless_silent, wait_for_answer};
 
 const WHAT: &str = "restoring a backup of the active site";

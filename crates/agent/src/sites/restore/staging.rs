@@ -11,7 +11,7 @@ use std::time::Duration;
 use anyhow::{Context as _, ensure};
 use api::site::SiteOrder;
 use ha::StopMode;
-use ha::site::{CatchUpStep, Staging, StartNotice};
+use ha::site::{CatchUpStep, StartNotice};
 use postgres::Layout;
 use postgres::command::basebackup::remove_replaced;
 use postgres::files::off_thread;
@@ -23,36 +23,11 @@ use super::{adopt_copy, choose_backup, copy_end};
 use crate::acts::stop::stop_postgres;
 use crate::backups::reading::backup_files::measure;
 use crate::member::Member;
-use crate::sites::SiteConfig;
-use crate::sites::SiteContext;
-use crate::sites::duties::Duties;
+use crate::sites::shared::{Duties, StagedCopy};
+use crate::sites::{SiteConfig, SiteContext};
 
 const TICK: Duration = Duration::from_millis(500);
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
-
-#[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) enum StagedCopy {
-    #[default]
-    Incomplete,
-    Ready {
-        source: Box<StartNotice>,
-        /// The copy that the staged one is known to get beyond.
-        passes: CopyEnd,
-    },
-    /// An exchange has begun, and the former copy may be gone.
-    Exchanging,
-    NoRoom,
-}
-
-impl StagedCopy {
-    pub(crate) fn view(&self) -> Staging {
-        match self {
-            Self::Incomplete => Staging::Incomplete,
-            Self::Ready { .. } | Self::Exchanging => Staging::Ready,
-            Self::NoRoom => Staging::NoRoom,
-        }
-    }
-}
 
 /// Holds the start notice of the staged copy during the exchange.
 fn marker(layout: &Layout) -> PathBuf {

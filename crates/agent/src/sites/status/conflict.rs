@@ -5,8 +5,8 @@ use ha::Record;
 
 use crate::clock;
 use crate::sites::group::folder::{FileFlaw, Folder};
+use crate::sites::group::site_report::TOLERATED_LAG;
 use crate::sites::group::{Group, Listing};
-use crate::sites::report::TOLERATED_LAG;
 
 pub(super) fn find_conflict(stores: &[Repository], group: &Group, record: &Record) -> Option<String> {
     find_shared_name(group, record).or_else(|| {

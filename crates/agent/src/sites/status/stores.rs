@@ -6,8 +6,8 @@ use jiff::SignedDuration;
 
 use super::SiteFinding;
 use crate::clock;
+use crate::sites::group::site_report::{SiteReport, TOLERATED_LAG};
 use crate::sites::group::{Group, StoreFacts};
-use crate::sites::report::{SiteReport, TOLERATED_LAG};
 
 pub(in crate::sites) const WAY_OUT: &str = "a switchover needs every repository, so repair what fails, \
     or remove it from spec.backup.repositories at both sites";

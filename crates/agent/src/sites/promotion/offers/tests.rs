@@ -9,8 +9,8 @@ use postgres::wal::timeline_history::History;
 use serde_json::json;
 
 use super::*;
+use crate::sites::archive::answers::Question;
 use crate::sites::archive::contents::{Contents, LastSegment, ListedBackup};
-use crate::sites::archive::surveys::Question;
 
 fn second(count: u64) -> Instant {
     Instant::default().after(Duration::from_secs(count))
