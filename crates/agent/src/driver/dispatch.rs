@@ -23,11 +23,12 @@ pub(super) struct Features {
 
 impl Features {
     pub(super) fn new(member: &Arc<Member>) -> Self {
+        let upgrade = Arc::new(UpgradeContext::new(Arc::clone(member)));
         Self {
             bootstrap: BootstrapContext::new(Arc::clone(member)),
             shadow: Arc::new(ShadowContext::new(Arc::clone(member))),
-            site: Arc::new(SiteContext::new(Arc::clone(member))),
-            upgrade: Arc::new(UpgradeContext::new(Arc::clone(member))),
+            site: Arc::new(SiteContext::new(Arc::clone(member), Arc::clone(&upgrade))),
+            upgrade,
         }
     }
 }

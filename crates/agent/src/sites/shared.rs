@@ -16,6 +16,7 @@ use super::feed::FeedProgress;
 use super::group::Group;
 use super::group::site_report::Limits;
 use super::restore::choice::{CopyEnd, FailedBackups};
+use crate::major_upgrade::UpgradeContext;
 use crate::member::Member;
 use crate::member::act_progress::ActProgress;
 
@@ -23,11 +24,13 @@ use crate::member::act_progress::ActProgress;
 pub(crate) struct SiteContext {
     member: Arc<Member>,
     pub(super) site: SharedSite,
+    /// A site writes nothing to its stores while the data directory is being converted.
+    pub(super) upgrade: Arc<UpgradeContext>,
 }
 
 impl SiteContext {
-    pub(crate) fn new(member: Arc<Member>) -> Self {
-        Self { site: SharedSite::default(), member }
+    pub(crate) fn new(member: Arc<Member>, upgrade: Arc<UpgradeContext>) -> Self {
+        Self { site: SharedSite::default(), upgrade, member }
     }
 
     pub(crate) fn subscribe(&self) -> watch::Receiver<SiteFacts> {

@@ -82,7 +82,7 @@ impl SitePublisher<'_> {
     fn own_folder(&self) -> Option<String> {
         let context = self.link.context;
         let promise = context.promise.get();
-        let is_settled = promise.has_whole_copy() && context.upgrade.get().converted.is_none();
+        let is_settled = promise.has_whole_copy() && context.upgrade.state().converted.is_none();
         promise.tenure().filter(|_| is_settled).map(|copy| folder_name(&promise.cluster_uid, copy.major))
     }
 
