@@ -34,15 +34,6 @@ tests:
       - expr: *firing
         eval_time: 1m
         exp_samples: [{labels: '{alertname="MatriarchNoLeader"}', value: 1}]
-  - name: MatriarchNoLeader during a start
-    interval: 1m
-    input_series:
-      - {series: matriarch_operator_leading, values: 1x60}
-      - {series: 'matriarch_operator_cluster_condition{namespace="a",postgres_cluster="pg",type="Ready",status="False",reason="Starting"}', values: 1x60}
-    promql_expr_test:
-      - expr: *firing
-        eval_time: 1m
-        exp_samples: [{labels: '{alertname="MatriarchNoLeader"}', value: 1}]
   - name: MatriarchElectionWaits
     interval: 1m
     input_series:

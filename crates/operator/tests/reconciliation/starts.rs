@@ -1,7 +1,8 @@
 //! Tests that an ordinary start or roll-out gets no advice for a fault, and that a fault during one does.
 
-use api::{PostgresCluster, PostgresClusterStatus};
+use api::{Phase, PostgresCluster, PostgresClusterStatus};
 use k8s_openapi::api::core::v1::Pod;
+use kubernetes::nodes::{NodeFacts, NodeLookup};
 use operator::{
     build::plan::actions::Progress,
     dereference::{ObservedCluster, objects::ObservedObjects, proxy::ObservedProxy},
@@ -35,9 +36,10 @@ fn rolling(observed: &ObservedCluster) -> StatusInputs<'_> {
     StatusInputs { progress: Progress::Rolling("pg-0".to_owned()), ..StatusInputs::of_observed(observed) }
 }
 
-/// A cluster with the conditions of `last`, and these fields from the agents.
+/// A cluster with the conditions and the phase of `last`, and these fields from the agents.
 fn after(last: &PostgresClusterStatus, spec: &str, mut of_agents: Value) -> PostgresCluster {
     of_agents["conditions"] = json!(last.conditions);
+    of_agents["phase"] = json!(last.phase);
     PostgresCluster { status: parse(of_agents), ..with_spec(&format!("{BACKUP}{spec}")) }
 }
 
@@ -63,10 +65,10 @@ fn with_late_leader() -> (PostgresCluster, ObservedObjects) {
 async fn a_start_after_a_stop_sends_no_warning_and_advises_no_forced_promotion() {
     let (cluster, objects) = with_late_leader();
     let status = status_at(1, &cluster, &objects);
-    assert_condition(&status, "Ready", "False", "Starting");
+    assert_condition(&status, "Ready", "False", "NoMaster");
     assert_condition(&status, "Degraded", "True", "MembersMissing");
-    assert_condition(&status, "Reconciling", "True", "Starting");
-    assert_eq!(status.phase, Some(api::Phase::Updating));
+    assert_condition(&status, "Reconciling", "True", "NoMaster");
+    assert_eq!(status.phase, Some(Phase::Updating));
     assert!(status.conditions.iter().all(|it| !it.message.contains(FORCE)), "{:?}", status.conditions);
     assert!(Box::pin(warning_events(&at(1, &cluster, &objects))).await.is_empty());
 }
@@ -85,7 +87,40 @@ fn a_long_recovery_is_no_stuck_start() {
     let (cluster, objects) = with_late_leader();
     let members = json!([{"name": "pg-0", "recovering": true}]);
     let cluster = after(cluster.status.as_ref().unwrap(), "", json!({"epoch": 3, "members": members}));
-    assert_condition(&status_at(30, &cluster, &objects), "Ready", "False", "Starting");
+    assert_eq!(status_at(30, &cluster, &objects).phase, Some(Phase::Updating));
+
+    let mut objects = objects;
+    let unscheduled = json!({"type": "PodScheduled", "status": "False", "reason": "Unschedulable"});
+    objects.pods[1].status = parse(json!({"phase": "Pending", "conditions": [unscheduled]}));
+    assert_eq!(status_at(1, &cluster, &objects).phase, Some(Phase::Updating));
+    assert_eq!(status_at(30, &cluster, &objects).phase, Some(Phase::FailingOver), "pg-1 has no node");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_start_that_has_become_a_fault_warns_only_once() {
+    let (cluster, objects) = with_late_leader();
+    let of_agents = json!({"epoch": 3, "members": cluster.reported_members()});
+    let cluster = after(&status_at(6, &cluster, &objects), "", of_agents);
+    assert_eq!(assert_condition(&status_at(7, &cluster, &objects), "Ready", "False", "NoMaster"), FORCE);
+    assert!(Box::pin(warning_events(&at(7, &cluster, &objects))).await.is_empty());
+}
+
+#[test]
+fn an_unrelated_condition_gives_a_start_no_more_time() {
+    let (mut cluster, objects) = with_late_leader();
+    let conditions = &mut cluster.status.as_mut().unwrap().conditions;
+    let unrelated = conditions.iter_mut().find(|it| it.type_ == "SpecValid").unwrap();
+    unrelated.last_transition_time = parse(json!("2026-01-01T00:05:00Z"));
+    assert_eq!(assert_condition(&status_at(6, &cluster, &objects), "Ready", "False", "NoMaster"), FORCE);
+}
+
+#[test]
+fn a_silent_node_ends_a_start() {
+    let (cluster, mut objects) = with_late_leader();
+    objects.pods[0].spec = parse(json!({"nodeName": "node1", "containers": []}));
+    let silent = NodeFacts { silent: true, ..NodeFacts::default() };
+    objects.nodes.insert("node1".to_owned(), NodeLookup::Known(silent));
+    assert_eq!(assert_condition(&status_at(1, &cluster, &objects), "Ready", "False", "NoMaster"), FORCE);
 }
 
 fn single_member() -> ObservedObjects {
@@ -99,22 +134,37 @@ fn the_first_primary_starts_until_it_is_routed() {
     let new = ObservedObjects { record: uninitialised_record(), ..nothing() };
     let cluster = after(&status_at(0, &with_spec(""), &new), "  instances: 1", json!({}));
     let unrouted = ObservedObjects { slices: [].into(), ..single_member() };
-    assert_condition(&status_at(1, &cluster, &unrouted), "Ready", "False", "Starting");
+    let status = status_at(1, &cluster, &unrouted);
+    assert_condition(&status, "Ready", "False", "RoutePending");
+    assert_eq!(status.phase, Some(Phase::Initialising));
 }
 
 /// In a larger cluster, a roll-out deletes the leader's pod only after a switchover.
 #[test]
 fn a_roll_out_explains_only_the_absence_of_a_single_member() {
-    for (spec, objects, is_rolling, reason) in [
-        ("  instances: 1", single_member(), true, "Starting"),
-        ("  instances: 1", single_member(), false, "NoMaster"),
-        ("", healthy(), true, "NoMaster"),
+    for (spec, objects, is_rolling, is_start) in [
+        ("  instances: 1", single_member(), true, true),
+        ("  instances: 1", single_member(), false, false),
+        ("", healthy(), true, false),
     ] {
         let observed = at(10, &with_spec(spec), &objects);
         let inputs = if is_rolling { rolling(&observed) } else { StatusInputs::of_observed(&observed) };
         let cluster = after(&compute_status(&inputs), spec, json!({"epoch": 3}));
         let gone = ObservedObjects { record: objects.record, ..without_pods() };
-        assert_condition(&status_at(10, &cluster, &gone), "Ready", "False", reason);
+        let status = status_at(10, &cluster, &gone);
+        assert_condition(&status, "Ready", "False", "NoMaster");
+        assert_eq!(status.phase == Some(Phase::Updating), is_start, "{spec} {is_rolling}");
+    }
+}
+
+#[test]
+fn a_roll_out_does_not_explain_the_failure_of_a_leader_that_it_leaves_alone() {
+    let with_pool = "  instances: 1\n  pools: [{name: bi, role: reporting, instances: 1}]";
+    for (spec, pods) in [("  instances: 1", vec![member_pod(0, false)]), (with_pool, Vec::new())] {
+        let observed = at(10, &with_spec(spec), &single_member());
+        let cluster = after(&compute_status(&rolling(&observed)), spec, json!({"epoch": 3}));
+        let status = status_at(10, &cluster, &ObservedObjects { pods, ..single_member() });
+        assert_ne!(status.phase, Some(Phase::Updating), "{spec}");
     }
 }
 

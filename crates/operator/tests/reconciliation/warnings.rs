@@ -1,6 +1,6 @@
 //! Tests that every warning about an accepted spec is in `SpecValid` and in one Event.
 
-use api::{PostgresCluster, Restore, trial_restore::temporary_cluster};
+use api::{PostgresCluster, Restore, health::Reason, trial_restore::temporary_cluster};
 use kube::Resource as _;
 use kubernetes::{events::EventRecorder, record::RecordRead};
 use operator::{
@@ -23,14 +23,18 @@ const NO_BACKUPS: &str = "makes no backups";
 
 /// The notes of the warning Events that an operator sends which has only just started.
 pub(crate) async fn warning_events(observed: &ObservedCluster) -> Vec<String> {
-    let stored = json!(observed.cluster);
+    Box::pin(warning_events_of(&StatusInputs::of_observed(observed))).await
+}
+
+async fn warning_events_of(inputs: &StatusInputs<'_>) -> Vec<String> {
+    let stored = json!(inputs.observed.cluster);
     let (calls, log) = fake_api(move |request| {
         let is_event = request.uri().path().contains("/events");
         (200, if is_event { request.body().clone() } else { stored.clone() })
     });
     let events = EventRecorder::new(calls.clone(), "matriarch-operator", "test");
-    let (inputs, applied) = (StatusInputs::of_observed(observed), ApplyOutcome::default());
-    Box::pin(report_status(&calls, &events, &inputs, &applied)).await.unwrap();
+    let applied = ApplyOutcome::default();
+    Box::pin(report_status(&calls, &events, inputs, &applied)).await.unwrap();
     let requests = log.lock().unwrap();
     let warnings = requests.iter().map(http::Request::body).filter(|it| it["type"] == "Warning");
     warnings.map(|it| it["note"].as_str().unwrap().to_owned()).collect()
@@ -72,6 +76,39 @@ async fn a_warning_that_the_last_release_had_only_in_its_message_gets_an_event()
     let conditions = &mut cluster.status.as_mut().unwrap().conditions;
     conditions.iter_mut().find(|it| it.type_ == "SpecValid").unwrap().reason = "Accepted".into();
     assert_one(&reconcile(&mut cluster).await, NO_BACKUPS);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_mistake_gets_an_event_but_a_message_that_changes_by_itself_does_not() {
+    for reason in [Reason::Refused, Reason::PodTemplateRefused, Reason::NameTaken] {
+        let mut cluster = with_spec(BACKUP);
+        for (generation, why, events) in
+            [(1, "one", 1), (2, "two", 1), (2, "two again", 0), (3, "two again", 0)]
+        {
+            cluster.metadata.generation = Some(generation);
+            let observed = Box::new(observe(&cluster, &healthy()));
+            let refusal = Some((reason, why.to_owned()));
+            let inputs = Box::new(StatusInputs { refusal, ..StatusInputs::of_observed(&observed) });
+            assert_eq!(
+                Box::pin(warning_events_of(&inputs)).await.len(),
+                events,
+                "{reason} {generation} {why}"
+            );
+            cluster.status = Some(compute_status(&inputs));
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_second_refused_parameter_gets_an_event_but_a_second_member_does_not() {
+    let mut cluster = with_spec(BACKUP);
+    for (pod, why, events) in
+        [("pg-0", "bad work_mem", 1), ("pg-1", "bad work_mem", 0), ("pg-1", "bad jit", 1)]
+    {
+        let member = json!({"name": pod, "refusedParameters": why, "observedGeneration": 1});
+        cluster.status.get_or_insert_default().members = vec![parse(member)];
+        assert_eq!(reconcile(&mut cluster).await.len(), events, "{pod} {why}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
