@@ -4,7 +4,7 @@ groups:
     rules:
       - alert: MatriarchNoLeader
         expr: >-
-          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|RecordOutdated|VolumeFaulty|CannotInitialise|Starting|Upgrading|Unknown"})
+          max by (namespace, postgres_cluster) (matriarch_operator_cluster_condition{type="Ready", status!="True", reason=~"NoMaster|RoutePending|RecordLost|RecordOutdated|VolumeFaulty|CannotInitialise|Upgrading|Unknown"})
         for: 1m
         labels: {severity: critical}
         annotations:

@@ -213,7 +213,7 @@ impl Kind {
             Self::BackupHealthy => reason != Reason::BackupKeyLost,
             _ => false,
         };
-        let is_planned = matches!(reason, Reason::Initialising | Reason::Starting | Reason::Upgrading);
+        let is_planned = matches!(reason, Reason::Initialising | Reason::Upgrading);
         let Traits { good, event, .. } = self.traits();
         let is_due = match event {
             EventRule::Never => false,

@@ -281,7 +281,7 @@ pub enum Reason {
     Rotating,
     /// All session proxies get connections.
     Serving,
-    /// Members or session proxies are being started, and nothing is known to be wrong.
+    /// Session proxies are being started.
     Starting,
     /// Something keeps a session proxy from starting, or from reaching the members.
     ProxiesMissing,

@@ -139,7 +139,7 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         let side_cars =
             describe(inputs.observed.facts.unready_side_cars().map(|(pod, why)| (Some(pod), why)));
         if !side_cars.is_empty() {
-            let advice = if facts.unready_side_cars().all(|(pod, _)| start::is_new(facts, pod)) {
+            let advice = if facts.unready_side_cars().all(|(pod, _)| start::is_new(inputs.observed, pod)) {
                 ""
             } else {
                 "; see its log, or correct spec.podTemplate; meanwhile no disruption budget protects these pods"

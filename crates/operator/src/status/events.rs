@@ -9,7 +9,7 @@ use api::{
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
 
-use super::{inputs::StatusInputs, spec_warnings};
+use super::{inputs::StatusInputs, spec_warnings, start};
 use crate::{
     apply::{ApplyOutcome, Changes},
     build::plan::actions::PodDeletion,
@@ -74,13 +74,18 @@ pub(super) async fn report_conditions(
     status: &PostgresClusterStatus,
 ) {
     let cluster = &inputs.observed.cluster;
+    let shows_start = start::is_shown_by(status);
+    let is_start = shows_start && start::is_under_way(inputs);
+    // The warning was held back during the start, so it is due although the reason is the same.
+    let has_start_ended = !shows_start && cluster.status.as_ref().is_some_and(start::is_shown_by);
     for &kind in Kind::ALL {
         let Some(now) = status.conditions.iter().find(|it| it.type_ == kind) else { continue };
         let Ok(reason) = now.reason.parse::<Reason>() else { continue };
-        if !kind.sends_event(&now.status, reason) {
+        if !kind.sends_event(&now.status, reason) || (kind == Kind::Ready && is_start) {
             continue;
         }
         let before = cluster.condition(kind).filter(|it| it.status == now.status && it.reason == now.reason);
+        let before = before.filter(|_| !(kind == Kind::Ready && has_start_ended));
         for note in new_notes(inputs, reason, &now.message, before.map(|it| it.message.as_str())) {
             tracing::warn!(cluster = %cluster.name_any(), condition = now.type_, reason = now.reason, message = note, "condition");
             events.publish(cluster, Severity::Warning, reason, "Reconcile", &note).await;

@@ -49,7 +49,7 @@ pub(super) fn image_outdated(inputs: &StatusInputs<'_>) -> WantedCondition {
     let facts = &inputs.observed.facts;
     let release = |pod: &str| {
         // Until a new pod is ready, the status may have the version of the pod that it replaces.
-        if start::is_new(facts, pod) && !facts.member(pod)?.ready {
+        if start::is_new(inputs.observed, pod) && !facts.member(pod)?.ready {
             return None;
         }
         let member = inputs.reported_members().iter().find(|member| member.name == pod)?;

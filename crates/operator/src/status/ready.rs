@@ -130,7 +130,9 @@ fn ready_by_members(inputs: &StatusInputs<'_>) -> WantedCondition {
         RecordRead::Unknown { .. } => {
             WantedCondition::unknown(Kind::Ready, Reason::Unknown, "the record (Lease) could not be read")
         }
-        RecordRead::Known(snapshot) => ready_with_record(inputs, snapshot.record()),
+        RecordRead::Known(snapshot) => {
+            start::without_advice(inputs, ready_with_record(inputs, snapshot.record()))
+        }
     }
 }
 
@@ -148,9 +150,6 @@ fn ready_with_record(inputs: &StatusInputs<'_>, record: &ha::Record) -> WantedCo
         let why = facts.obstacle(&name.0).map(|it| it.why().to_owned()).or_else(|| problem(inputs, &name.0));
         let message = why.map_or_else(|| pause.to_owned(), |why| format!("{pause}; {name}: {why}"));
         return WantedCondition::new(Kind::Ready, false, Reason::Upgrading, message);
-    }
-    if let Some(starting) = start::not_ready(inputs) {
-        return starting;
     }
     if let Some(not_ready) = waiting_election(inputs).or_else(|| volume_fault::not_ready(inputs)) {
         return not_ready;

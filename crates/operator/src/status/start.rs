@@ -1,10 +1,10 @@
 //! Tells an ordinary start from a fault, so that conditions give no advice while waiting is all that is needed.
 //!
-//! Both look alike: the leader's pod is gone, and members are not ready. So the operator goes by the conditions
+//! Both look alike: the leader's pod is gone, and members are not ready. So the operator goes by the status
 //! that it has last written, and gives the advice as soon as it knows of a fault or the start takes too long.
 
 use api::{
-    MemberStatus, ProblemCode,
+    MemberStatus, Phase, PostgresClusterStatus, ProblemCode,
     health::{Kind, Reason, WantedCondition},
 };
 use jiff::SignedDuration;
@@ -13,7 +13,12 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use super::{conditions::describe, first_standby, inputs::StatusInputs};
 use crate::{
     build::plan::actions::Progress,
-    dereference::{ObservedCluster, facts::ClusterFacts, leadership::Leadership, obstacle::PodObstacle},
+    dereference::{
+        ObservedCluster,
+        facts::template_hash,
+        leadership::Leadership,
+        obstacle::{PodObstacle, silent_node},
+    },
 };
 
 /// How long a start may take. An autoscaler needs minutes for a node, which then has to pull the images.
@@ -21,30 +26,40 @@ const USUAL_TIME: SignedDuration = SignedDuration::from_mins(5);
 
 /// Whether the cluster accepts no writes only because its members are starting.
 pub(super) fn is_under_way(inputs: &StatusInputs<'_>) -> bool {
-    let ObservedCluster { cluster, facts, .. } = inputs.observed;
+    let ObservedCluster { cluster, objects, facts, .. } = inputs.observed;
     let may_start = facts.instances > 0 && !cluster.spec.paused && inputs.refusal.is_none();
     may_start
         && matches!(facts.leadership, Leadership::Led { writable: false, .. })
+        && facts.outdated_record.is_none()
+        && objects.known_record().is_some_and(|it| it.handover.is_none())
         && is_planned(inputs.observed)
         && !first_standby::is_initialising(inputs)
         && inputs.leader_doubt().is_none()
-        && !facts.wanted_electable().iter().any(|pod| has_fault(facts, pod))
+        && !facts.wanted_electable().iter().any(|pod| has_fault(inputs.observed, pod))
+}
+
+/// Whether this status is that of a start. A fault has the same reasons, but another phase.
+pub(super) fn is_shown_by(status: &PostgresClusterStatus) -> bool {
+    let ready = status.conditions.iter().find(|it| it.type_ == Kind::Ready);
+    matches!(status.phase, Some(Phase::Initialising | Phase::Updating))
+        && ready.is_some_and(|it| it.reason.parse().is_ok_and(is_reason_of_start))
+}
+
+/// A start has no reason of its own, because users' alerts and the plugin match these.
+fn is_reason_of_start(reason: Reason) -> bool {
+    matches!(reason, Reason::NoMaster | Reason::RoutePending)
 }
 
 /// Whether the last status shows the beginning of a start, or a start that is not overdue.
 fn is_planned(observed: &ObservedCluster) -> bool {
     let cluster = &observed.cluster;
-    let reason_of = |kind| cluster.condition(kind).and_then(|it| it.reason.parse::<Reason>().ok());
-    match reason_of(Kind::Ready) {
+    match last_reason(observed, Kind::Ready) {
         Some(Reason::Stopped | Reason::Initialising) => true,
-        // With several members, a roll-out switches over first, so a missing leader is a fault.
-        Some(Reason::Writable) => {
-            matches!(reason_of(Kind::Progressing), Some(Reason::Rolling | Reason::Restarting))
-                && observed.facts.wanted_electable().len() == 1
-        }
-        // `Ready` has been false since the stop, but the start itself changes other conditions.
-        Some(Reason::Starting) => {
-            let mut conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+        Some(Reason::Writable) => is_leader_rolled(observed),
+        // `Ready` has been false since the stop, but the start itself changes these two conditions.
+        _ if cluster.status.as_ref().is_some_and(is_shown_by) => {
+            let mut conditions =
+                [Kind::Degraded, Kind::Progressing].into_iter().filter_map(|kind| cluster.condition(kind));
             conditions.any(|it| has_changed_lately(it, observed))
                 || observed.facts.members.values().any(|member| member.recovering)
         }
@@ -52,14 +67,43 @@ fn is_planned(observed: &ObservedCluster) -> bool {
     }
 }
 
-/// The condition `Ready` during a start.
-pub(super) fn not_ready(inputs: &StatusInputs<'_>) -> Option<WantedCondition> {
-    is_under_way(inputs).then(|| {
+fn last_reason(observed: &ObservedCluster, kind: Kind) -> Option<Reason> {
+    observed.cluster.condition(kind)?.reason.parse().ok()
+}
+
+/// Whether the roll-out in the last status replaces or restarts the leader itself.
+fn is_leader_rolled(observed: &ObservedCluster) -> bool {
+    let facts = &observed.facts;
+    // With several members, a roll-out switches over first, so a missing leader is a fault.
+    if facts.wanted_electable().len() != 1 {
+        return false;
+    }
+    // The status does not say whose turn it is, and it may be that of a passive member.
+    let is_alone = facts.passive_pools().next().is_none();
+    match (last_reason(observed, Kind::Progressing), observed.present_leader()) {
+        (Some(Reason::Rolling), None) => is_alone || has_new_template(observed),
+        (Some(Reason::Restarting), Some(leader)) => is_alone || leader.pending_restart != Some(false),
+        _ => false,
+    }
+}
+
+/// Whether the default pool's template differs from that of its pods, or from the last one that has worked.
+fn has_new_template(observed: &ObservedCluster) -> bool {
+    let ObservedCluster { objects, facts, .. } = observed;
+    objects.stateful_set.as_ref().is_some_and(|set| {
+        let wanted = template_hash(set.spec.template.metadata.as_ref());
+        facts.good_hash.as_deref() != wanted || facts.members.values().any(|it| it.hash.as_deref() != wanted)
+    })
+}
+
+/// Replaces the message of the condition `Ready` during a start.
+pub(super) fn without_advice(inputs: &StatusInputs<'_>, mut ready: WantedCondition) -> WantedCondition {
+    if is_reason_of_start(ready.reason) && is_under_way(inputs) {
         let waits = describe(inputs.observed.facts.obstacles().map(|(pod, it)| (Some(pod), it.why())));
         let separator = if waits.is_empty() { "" } else { ": " };
-        let message = format!("the cluster is starting, and does not accept writes yet{separator}{waits}");
-        WantedCondition::new(Kind::Ready, false, Reason::Starting, message)
-    })
+        ready.message = format!("the cluster is starting, and does not accept writes yet{separator}{waits}");
+    }
+    ready
 }
 
 /// Whether this member's problem is only its wait for others that are starting. It cannot know that they are,
@@ -75,18 +119,19 @@ pub(super) fn explains_problem(inputs: &StatusInputs<'_>, member: &MemberStatus)
 }
 
 /// Whether this member's pod was created lately, and has no known fault.
-pub(super) fn is_new(facts: &ClusterFacts, pod: &str) -> bool {
-    facts.member(pod).is_some_and(|it| it.age < USUAL_TIME.unsigned_abs()) && !has_fault(facts, pod)
+pub(super) fn is_new(observed: &ObservedCluster, pod: &str) -> bool {
+    observed.facts.member(pod).is_some_and(|it| it.age < USUAL_TIME.unsigned_abs())
+        && !has_fault(observed, pod)
 }
 
 /// Whether this member will join the synchronous standbys without a user's help.
 pub(super) fn will_join(inputs: &StatusInputs<'_>, pod: &str) -> bool {
-    let facts = &inputs.observed.facts;
-    let member = facts.member(pod);
+    let observed = inputs.observed;
+    let member = observed.facts.member(pod);
     let is_replaced = inputs.progress != Progress::Settled
         && member.is_none_or(|it| (it.ready || it.terminating) && it.obstacle.is_none());
     let is_recovering = member.is_some_and(|it| it.recovering);
-    is_new(facts, pod) || ((is_replaced || is_recovering) && !has_fault(facts, pod))
+    is_new(observed, pod) || ((is_replaced || is_recovering) && !has_fault(observed, pod))
 }
 
 pub(super) fn has_changed_lately(condition: &Condition, observed: &ObservedCluster) -> bool {
@@ -94,10 +139,13 @@ pub(super) fn has_changed_lately(condition: &Condition, observed: &ObservedClust
 }
 
 /// Whether something keeps this member from starting that does not pass by waiting.
-fn has_fault(facts: &ClusterFacts, pod: &str) -> bool {
+fn has_fault(observed: &ObservedCluster, pod: &str) -> bool {
+    let ObservedCluster { objects, facts, .. } = observed;
     let member = facts.member(pod);
     facts.obstacle(pod).is_some_and(|it| !matches!(it, PodObstacle::Waiting(_)))
         || facts.faults.all.iter().any(|it| it.member == pod)
         || member.is_some_and(|it| it.keeps_failing)
+        || member.is_some_and(|it| it.unscheduled && it.age >= USUAL_TIME.unsigned_abs())
+        || objects.pod(pod).is_some_and(|it| silent_node(it, objects).is_some())
         || member.and_then(|it| it.claim.as_ref()).is_some_and(|claim| claim.location.is_lost())
 }
