@@ -105,7 +105,7 @@ async fn a_second_refused_parameter_gets_an_event_but_a_second_member_does_not()
     for (pod, why, events) in
         [("pg-0", "bad work_mem", 1), ("pg-1", "bad work_mem", 0), ("pg-1", "bad jit", 1)]
     {
-        let member = json!({"name": pod, "refusedParameters": why, "observedGeneration": 1});
+        let member = json!({"name": pod, "parametersRefused": why, "observedGeneration": 1});
         cluster.status.get_or_insert_default().members = vec![parse(member)];
         assert_eq!(reconcile(&mut cluster).await.len(), events, "{pod} {why}");
     }
