@@ -14,6 +14,19 @@ pub use kinds::{EventRule, Kind, Need, Traits};
 pub use reasons::Reason;
 pub use wanted::{WantedCondition, merge};
 
+/// When a condition that keeps its status and reason causes another Event.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Repetition {
+    /// It causes none.
+    Never,
+    /// Whenever its message changes. This suits only a message that does not change by itself.
+    NewMessage,
+    /// When its message changes together with the spec, so there is at most one Event for each edit.
+    NewMessageAfterEdit,
+    /// When a member refuses something else, which it reports some time after the edit.
+    NewRefusalOfMember,
+}
+
 /// How much a finding matters to the user.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Level {

@@ -6,7 +6,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Escalation, Kind, Level};
+use super::{Escalation, Kind, Level, Repetition};
 use crate::ProblemCode;
 
 /// The reason of a condition or an Event. Users see the name of the variant.
@@ -450,6 +450,17 @@ impl Reason {
     /// Whether a condition with this reason has a warning in its message, although its status is the good one.
     pub fn warns_while_good(self) -> bool {
         matches!(self, Self::AcceptedWithWarnings | Self::HostsNotCovered)
+    }
+
+    /// When the Event is repeated, because a user who has corrected one mistake must learn of the next.
+    pub fn repetition(self) -> Repetition {
+        match self {
+            Self::ReplayRefused | Self::HostsNotCovered => Repetition::NewMessage,
+            // These may quote the API server or the cluster's state, which change without an edit.
+            Self::Refused | Self::PodTemplateRefused | Self::NameTaken => Repetition::NewMessageAfterEdit,
+            Self::ParametersRefused => Repetition::NewRefusalOfMember,
+            _ => Repetition::Never,
+        }
     }
 
     /// Whether only the leader can have a warning with this reason. It ends when the member stops leading.

@@ -280,7 +280,9 @@ fn refused_parameters_message(pod: &str, code: RefusalCode, why: &str, in_force:
 }
 
 /// The first member that refused parameters or `pg_hba.conf` lines, and why.
-fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, (RefusalCode, &'a str))> {
+pub(super) fn refused_parameters<'a>(
+    inputs: &'a StatusInputs<'_>,
+) -> Option<(&'a str, (RefusalCode, &'a str))> {
     let mut members = inputs.reported_members().iter();
     members.find_map(|member| Some((member.name.as_str(), member.refusal()?)))
 }

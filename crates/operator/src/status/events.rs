@@ -2,14 +2,15 @@
 
 use api::{
     PostgresCluster, PostgresClusterStatus,
-    health::{Kind, Reason},
+    health::{Kind, Reason, Repetition},
     requests::{Request as _, RequestState, RequestStatus},
     site::SitePromote,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
 
-use super::{inputs::StatusInputs, spec_warnings, start};
+use super::{conditions::refused_parameters, inputs::StatusInputs, spec_warnings, start};
 use crate::{
     apply::{ApplyOutcome, Changes},
     build::plan::actions::PodDeletion,
@@ -86,26 +87,37 @@ pub(super) async fn report_conditions(
         }
         let before = cluster.condition(kind).filter(|it| it.status == now.status && it.reason == now.reason);
         let before = before.filter(|_| !(kind == Kind::Ready && has_start_ended));
-        for note in new_notes(inputs, reason, &now.message, before.map(|it| it.message.as_str())) {
+        for note in new_notes(inputs, reason, &now.message, before) {
             tracing::warn!(cluster = %cluster.name_any(), condition = now.type_, reason = now.reason, message = note, "condition");
             events.publish(cluster, Severity::Warning, reason, "Reconcile", &note).await;
         }
     }
 }
 
-/// What no Event has said about a condition yet. `known` is its last message with the same status and reason.
-fn new_notes(inputs: &StatusInputs<'_>, reason: Reason, message: &str, known: Option<&str>) -> Vec<String> {
-    let is_new = match reason {
-        // Together, the warnings could exceed the length of a note.
-        Reason::AcceptedWithWarnings => {
-            let mut warnings = spec_warnings::find(inputs);
-            warnings.retain(|warning| known.is_none_or(|known| !known.contains(warning.as_str())));
-            return warnings;
+/// What no Event has said about a condition yet. `known` is the last one, if it has the same status and reason.
+fn new_notes(
+    inputs: &StatusInputs<'_>,
+    reason: Reason,
+    message: &str,
+    known: Option<&Condition>,
+) -> Vec<String> {
+    // Together, the warnings could exceed the length of a note.
+    if reason == Reason::AcceptedWithWarnings {
+        let mut warnings = spec_warnings::find(inputs);
+        warnings.retain(|warning| known.is_none_or(|known| !known.message.contains(warning.as_str())));
+        return warnings;
+    }
+    let generation = inputs.observed.cluster.metadata.generation;
+    let is_new = known.is_none_or(|known| match reason.repetition() {
+        Repetition::Never => false,
+        Repetition::NewMessage => known.message != message,
+        Repetition::NewMessageAfterEdit => {
+            known.message != message && known.observed_generation != generation
         }
-        // A user who has corrected one mistake must learn of the next.
-        Reason::ReplayRefused | Reason::HostsNotCovered => known != Some(message),
-        _ => known.is_none(),
-    };
+        Repetition::NewRefusalOfMember => {
+            refused_parameters(inputs).is_some_and(|(_, (_, why))| !known.message.contains(why))
+        }
+    });
     if is_new { vec![message.to_owned()] } else { Vec::new() }
 }
 
