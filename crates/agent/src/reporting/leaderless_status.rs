@@ -247,6 +247,13 @@ mod tests {
     }
 
     #[test]
+    fn the_leaders_roles_without_resource_stay() {
+        let stored =
+            PostgresClusterStatus { roles_without_resource: vec!["orders".into()], ..Default::default() };
+        assert_eq!(with_problems(stored.clone(), ProblemsByMember::new()), stored);
+    }
+
+    #[test]
     fn before_there_is_data_refused_parameters_are_written_at_once() {
         let mut view = heard(&[], seconds(0));
         view.record = fixtures::known(ha::Record::uninitialised("cluster"));
