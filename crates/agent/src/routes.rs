@@ -33,8 +33,8 @@ use tokio::task::JoinHandle;
 
 use crate::configuration::agent_config::AgentConfig;
 use crate::peers::MemberNotes;
-pub(crate) use crate::reporting::cluster_status::apply_status;
 use crate::reporting::cluster_status::leader_report::LeaderReport;
+pub(crate) use crate::reporting::cluster_status::{StatusField, apply_status};
 use crate::reporting::last_failover::FailoverObserver;
 use crate::reporting::leaderless_status;
 use crate::reporting::leaderless_status::{LeaderlessStatus, ProblemsByMember};
@@ -93,7 +93,7 @@ struct WrittenInEpoch {
     /// When this leader first saw its gate open and `pgwrite` pointing at its pod.
     since: Instant,
     labels: BTreeMap<String, (String, Option<RoleLabel>, Instant)>,
-    status: Option<api::PostgresClusterStatus>,
+    status: Option<api::LeaderStatus>,
     has_emptied: bool,
     failed: FailedWrites,
 }
@@ -123,7 +123,7 @@ enum CompletedCall {
     },
     StoredFailover(Option<api::LastFailover>),
     Problems(ProblemsByMember),
-    Status(Epoch, Box<api::PostgresClusterStatus>),
+    Status(Epoch, Box<api::LeaderStatus>),
 }
 
 impl RoutePublisher {

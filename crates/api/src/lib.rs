@@ -37,7 +37,7 @@ pub mod volume_deletion;
 
 pub use agent_revision::AgentRevision;
 pub use backups::PostgresBackup;
-pub use cluster::status::PodCheck;
+pub use cluster::status::{LeaderStatus, OperatorStatus, PodCheck};
 pub use cluster::{
     ArchiveGap, Azure, Backup, BackupSource, BackupStatus, BackupType, Bootstrap, DeletionPolicy, Durability,
     DurabilityMode, Failover, GapCause, Gcs, HbaSecret, ImagePullPolicy, Init, IpFamilyPolicy, LastBackup,

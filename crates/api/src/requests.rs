@@ -53,7 +53,7 @@ pub trait Request: Sized {
     /// not seen its current value yet.
     fn status(cluster: &PostgresCluster) -> Option<&RequestStatus> {
         let text = Self::text(cluster)?;
-        cluster.status.as_ref()?.requests.get(Self::NAME).filter(|status| status.is_about(text))
+        cluster.status.as_ref()?.operator.requests.get(Self::NAME).filter(|status| status.is_about(text))
     }
 }
 

@@ -5,7 +5,7 @@
 //! fields, such as `master`, `epoch` and `members` (K19).
 
 use api::{
-    Phase, PodCheck, PostgresCluster, PostgresClusterStatus,
+    OperatorStatus, Phase, PodCheck, PostgresCluster, PostgresClusterStatus,
     health::{Kind, Need, Reason, WantedCondition, merge},
     names,
     names::DEFAULT_POOL,
@@ -58,7 +58,7 @@ pub async fn report_status(
     let cluster = &inputs.observed.cluster;
     let status = compute_status(inputs);
     // A stopped cluster has no agent left to remove `status.master`, so the operator removes it.
-    if inputs.is_stopped() && cluster.status.as_ref().is_some_and(|status| status.master.is_some()) {
+    if inputs.is_stopped() && cluster.status.as_ref().is_some_and(|status| status.leader.master.is_some()) {
         calls.remove_status_field(FieldManager::OPERATOR_STATUS, cluster, "master").await?;
     }
     if cluster.spec.site.is_none()
@@ -88,18 +88,18 @@ pub async fn report_status(
 pub async fn report_queued(calls: &Calls, cluster: &PostgresCluster) -> Result<(), CallError> {
     let message = "the operator is about to check the spec and create the cluster's objects";
     let ready = WantedCondition::new(Kind::Ready, false, Reason::Initialising, message);
-    let status = PostgresClusterStatus {
+    let status = OperatorStatus {
         phase: Some(Phase::Initialising),
         requests: requests::of_new_cluster(cluster),
         conditions: merge(&[], vec![ready], cluster.metadata.generation, Timestamp::now()),
-        ..PostgresClusterStatus::default()
+        ..OperatorStatus::default()
     };
     calls.apply_status(FieldManager::OPERATOR_STATUS, cluster, &status).await.map(drop)
 }
 
 /// Refuses a cluster that cannot be parsed. The operator does not observe its members, so `Ready` is unknown.
 pub async fn report_unreadable(calls: &Calls, outline: &PostgresCluster, why: &str) -> Result<(), CallError> {
-    let mut status = outline.status.as_ref().map_or_default(operators_part);
+    let mut status = outline.status.as_ref().map_or_default(|status| status.operator.clone());
     let refused = |type_, is_true| WantedCondition::new(type_, is_true, Reason::Refused, why);
     let wanted = vec![
         WantedCondition { status: None, ..refused(Kind::Ready, false) },
@@ -120,7 +120,7 @@ pub async fn report_unreadable(calls: &Calls, outline: &PostgresCluster, why: &s
 
 /// Says what the deletion of a cluster waits for. Removes the conditions that describe its running members.
 pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str) -> Result<(), CallError> {
-    let mut status = cluster.status.as_ref().map_or_default(operators_part);
+    let mut status = cluster.status.as_ref().map_or_default(|status| status.operator.clone());
     let wanted = vec![
         WantedCondition::new(Kind::Ready, false, Reason::Deleting, why),
         WantedCondition::new(Kind::Progressing, true, Reason::Deleting, why),
@@ -135,9 +135,9 @@ pub async fn report_deletion(calls: &Calls, cluster: &PostgresCluster, why: &str
     Ok(())
 }
 
-pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
+pub fn compute_status(inputs: &StatusInputs<'_>) -> OperatorStatus {
     let ObservedCluster { cluster, objects, facts, now, .. } = inputs.observed;
-    let before = cluster.status.clone().unwrap_or_default();
+    let before = cluster.status.as_ref().map_or_default(|status| status.operator.clone());
     let record = objects.known_record();
     let existing =
         facts.members.values().filter(|member| member.pool == PoolId::Default && !member.terminating);
@@ -150,7 +150,7 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
     if let Some(pinned) = pinned_before.as_mut().filter(|it| !it.oldest_agent.is_supported()) {
         pinned.oldest_agent = inputs.oldest_agent.unwrap_or(pinned.oldest_agent);
     }
-    PostgresClusterStatus {
+    OperatorStatus {
         observed_generation: cluster.metadata.generation,
         phase: Some(ready::phase(inputs)),
         instances: i32::try_from(existing.count()).ok(),
@@ -175,7 +175,6 @@ pub fn compute_status(inputs: &StatusInputs<'_>) -> PostgresClusterStatus {
         pinned: inputs.choices.as_ref().or(kept).map(Choices::to_status).or(pinned_before),
         pod_check: Some(Box::new(pod_check(inputs))),
         conditions: merge(&before.conditions, conditions::all(inputs), cluster.metadata.generation, *now),
-        ..PostgresClusterStatus::default()
     }
 }
 
@@ -188,55 +187,14 @@ fn pod_check(inputs: &StatusInputs<'_>) -> PodCheck {
 }
 
 /// Whether the operator's part of the status has changed.
-pub fn differs(current: Option<&PostgresClusterStatus>, wanted: &PostgresClusterStatus) -> bool {
+pub fn differs(current: Option<&PostgresClusterStatus>, wanted: &OperatorStatus) -> bool {
     let Some(current) = current else { return true };
-    let sorted = |status: &PostgresClusterStatus| {
+    let sorted = |status: &OperatorStatus| {
         let mut conditions = status.conditions.clone();
         conditions.sort_by(|one, other| one.type_.cmp(&other.type_));
-        PostgresClusterStatus { conditions, ..status.clone() }
+        OperatorStatus { conditions, ..status.clone() }
     };
-    sorted(&operators_part(current)) != sorted(wanted)
-}
-
-/// Names every field, so that a new one does not compile until it has an owner.
-fn operators_part(current: &PostgresClusterStatus) -> PostgresClusterStatus {
-    let own = current.clone();
-    PostgresClusterStatus {
-        master: None,
-        epoch: None,
-        timeline: None,
-        members: Vec::new(),
-        databases: Vec::new(),
-        roles_without_resource: Vec::new(),
-        backup: None,
-        restored: None,
-        import: None,
-        last_refused_image: None,
-        wal_switch: None,
-        last_stop: None,
-        proxies: None,
-        logical_slots: None,
-        site: None,
-        upgrade_report: None,
-        restore_drill: None,
-        last_failover: None,
-        observed_generation: own.observed_generation,
-        phase: own.phase,
-        instances: own.instances,
-        ready_instances: own.ready_instances,
-        selector: own.selector,
-        faulty_volumes: own.faulty_volumes,
-        last_remount: own.last_remount,
-        electorates: own.electorates,
-        upgrade: own.upgrade,
-        last_data_loss: own.last_data_loss,
-        system_identifier: own.system_identifier,
-        pinned: own.pinned,
-        pod_check: own.pod_check,
-        correctable: own.correctable,
-        requests: own.requests,
-        conditions: own.conditions,
-    }
+    sorted(&current.operator) != sorted(wanted)
 }
 
 fn data_loss_status(loss: &ha::DataLoss) -> api::LastDataLoss {

@@ -12,7 +12,7 @@ pub(crate) fn names(cluster: &PostgresCluster) -> Vec<String> {
     if cluster.spec.instances > 0 {
         all.extend(numbered(&names::stateful_set(&cluster.name_any()), cluster.spec.instances));
         all.extend(cluster.spec.pools.iter().flat_map(|pool| of_pool(cluster, pool)));
-        for member in cluster.status.iter().flat_map(|status| &status.members) {
+        for member in cluster.status.iter().flat_map(|status| &status.leader.members) {
             if !all.contains(&member.name) {
                 all.push(member.name.clone());
             }
@@ -37,7 +37,7 @@ pub(crate) fn pool_role(cluster: &PostgresCluster, member: &str) -> Option<PoolR
 }
 
 pub(crate) fn status<'a>(cluster: &'a PostgresCluster, member: &str) -> Option<&'a MemberStatus> {
-    cluster.status.as_ref()?.members.iter().find(|it| it.name == member)
+    cluster.status.as_ref()?.leader.members.iter().find(|it| it.name == member)
 }
 
 pub(crate) fn has_status(cluster: &PostgresCluster, type_: Kind, status: &str) -> bool {
@@ -55,15 +55,14 @@ pub(crate) fn accepts_writes(cluster: &PostgresCluster) -> bool {
 /// Whether the cluster has no data yet, and is to import it.
 pub(crate) fn awaits_import(cluster: &PostgresCluster) -> bool {
     cluster.spec.bootstrap.import.is_some()
-        && cluster
-            .status
-            .as_ref()
-            .is_some_and(|it| it.phase == Some(api::Phase::Initialising) && it.system_identifier.is_none())
+        && cluster.status.as_ref().is_some_and(|it| {
+            it.operator.phase == Some(api::Phase::Initialising) && it.operator.system_identifier.is_none()
+        })
 }
 
 /// Whether the operator has acted on the current spec.
 pub(crate) fn is_observed(cluster: &PostgresCluster) -> bool {
-    cluster.status.as_ref().is_some_and(|it| it.observed_generation >= cluster.metadata.generation)
+    cluster.status.as_ref().is_some_and(|it| it.operator.observed_generation >= cluster.metadata.generation)
 }
 
 /// Whether the member is ready, whatever its side-cars do.
@@ -101,7 +100,7 @@ pub(crate) fn has_role(pod: &Pod, role: &str) -> bool {
 
 /// The pod that both the status and its own label call the leader. Either alone can be out of date.
 pub(crate) fn leader<'a>(cluster: &PostgresCluster, pods: &'a [Pod]) -> Option<&'a Pod> {
-    let name = cluster.status.as_ref()?.master.as_ref();
+    let name = cluster.status.as_ref()?.leader.master.as_ref();
     pods.iter().find(|pod| pod.metadata.name.as_ref() == name && has_role(pod, labels::ROLE_MASTER))
 }
 

@@ -100,7 +100,7 @@ impl ClusterSnapshot {
     }
 
     pub(crate) fn member_status(&self, name: &str) -> Option<&MemberStatus> {
-        self.status()?.members.iter().find(|member| member.name == name)
+        self.status()?.leader.members.iter().find(|member| member.name == name)
     }
 
     pub(crate) fn leader_pod(&self) -> Result<&MemberPod> {
@@ -122,7 +122,7 @@ impl ClusterSnapshot {
     }
 
     pub(crate) fn condition(&self, type_: Kind) -> Option<&Condition> {
-        self.status()?.conditions.iter().find(|condition| condition.type_ == type_)
+        self.status()?.operator.conditions.iter().find(|condition| condition.type_ == type_)
     }
 
     pub(crate) fn ensure_same_leader(&self, before: &Self) -> Result<()> {
@@ -170,11 +170,14 @@ impl ClusterSnapshot {
             return Some(format!("pgwrite was written in epoch {epoch:?}, now is {}", record.epoch));
         }
         let status = self.status().cloned().unwrap_or_default();
-        if status.master.as_deref() != Some(&primary.name) {
-            return Some(format!("status.master is {:?}, the leader is {}", status.master, primary.name));
+        if status.leader.master.as_deref() != Some(&primary.name) {
+            return Some(format!(
+                "status.master is {:?}, the leader is {}",
+                status.leader.master, primary.name
+            ));
         }
-        if status.epoch.and_then(|epoch| u64::try_from(epoch).ok()) != Some(record.epoch.0) {
-            return Some(format!("status.epoch is {:?}, the record's {}", status.epoch, record.epoch));
+        if status.leader.epoch.and_then(|epoch| u64::try_from(epoch).ok()) != Some(record.epoch.0) {
+            return Some(format!("status.epoch is {:?}, the record's {}", status.leader.epoch, record.epoch));
         }
         None
     }
@@ -276,7 +279,11 @@ impl fmt::Display for ClusterSnapshot {
             |route: &ServiceRoute| route.endpoints.iter().map(|(ip, _)| ip.clone()).collect::<Vec<_>>();
         write!(f, "pgwrite{:?} pgread{:?}", addresses(&self.write), addresses(&self.read))?;
         if let Some(status) = self.status() {
-            write!(f, " status[{:?} master {:?} epoch {:?}]", status.phase, status.master, status.epoch)?;
+            write!(
+                f,
+                " status[{:?} master {:?} epoch {:?}]",
+                status.operator.phase, status.leader.master, status.leader.epoch
+            )?;
         }
         Ok(())
     }

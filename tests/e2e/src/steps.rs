@@ -69,7 +69,7 @@ pub(crate) async fn expect_condition(
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     let message = wait::until(&format!("{type_} is {status} with {words:?}"), HEAL_TIMEOUT, async || {
         let object = clusters.get(&cluster.name).await?;
-        let conditions = object.status.unwrap_or_default().conditions;
+        let conditions = object.status.unwrap_or_default().operator.conditions;
         let current = conditions
             .iter()
             .find(|it| it.type_ == type_ && it.observed_generation == object.metadata.generation);

@@ -92,10 +92,10 @@ pub async fn take_turn(world: &OperatorWorld, name: &str) -> Option<()> {
     let status = cluster.status.unwrap_or_default();
     let epoch = i64::try_from(record.epoch.0).ok();
     let has_reported = |name: &String| {
-        let there = status.members.iter().find(|member| member.name == *name);
+        let there = status.leader.members.iter().find(|member| member.name == *name);
         there.is_some_and(|member| member.observed_generation == Some(settings.generation))
     };
-    if (status.master.as_ref(), status.epoch) != (Some(&leader), epoch)
+    if (status.leader.master.as_ref(), status.leader.epoch) != (Some(&leader), epoch)
         || !settings.members.keys().all(has_reported)
     {
         let parameters = |name: &String| json!({"name": name, "pendingRestart": false, "observedGeneration": settings.generation});

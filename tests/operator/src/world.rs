@@ -177,7 +177,7 @@ impl OperatorWorld {
     /// Returns the status, reason and message of a condition, or empty strings if it is missing.
     pub async fn condition(&self, name: &str, type_: &str) -> (String, String, String) {
         let status = self.status(name).await;
-        let found = status.conditions.into_iter().find(|condition| condition.type_ == type_);
+        let found = status.operator.conditions.into_iter().find(|condition| condition.type_ == type_);
         found.map_or_else(<_>::default, |found| (found.status, found.reason, found.message))
     }
 
@@ -199,14 +199,14 @@ impl OperatorWorld {
         wait::until("a healthy cluster", async || {
             let cluster = self.cluster(name).await;
             let status = cluster.status.clone().unwrap_or_default();
-            let current = status.observed_generation == cluster.metadata.generation;
-            let all = status.ready_instances == Some(cluster.spec.instances)
-                && status.instances == Some(cluster.spec.instances);
-            let standbys = status.electorates.last().map(|electorate| electorate.members.len());
+            let current = status.operator.observed_generation == cluster.metadata.generation;
+            let all = status.operator.ready_instances == Some(cluster.spec.instances)
+                && status.operator.instances == Some(cluster.spec.instances);
+            let standbys = status.operator.electorates.last().map(|electorate| electorate.members.len());
             let spares = cluster.spec.pools.iter().filter(|pool| !pool.role.is_passive());
             let electable = cluster.spec.instances + spares.map(|pool| pool.instances).sum::<i32>();
             let complete = standbys.map(|count| count + 1) == usize::try_from(electable).ok();
-            let well = current && all && complete && status.phase == Some(api::Phase::Healthy);
+            let well = current && all && complete && status.operator.phase == Some(api::Phase::Healthy);
             if well { Ok(cluster) } else { Err(status) }
         })
         .await

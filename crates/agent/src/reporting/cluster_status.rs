@@ -6,12 +6,14 @@ pub(super) mod logical_slots;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{LastFailover, MemberRole, MemberSettings, MemberStatus, PostgresCluster, PostgresClusterStatus};
+use api::settings::ClusterIdentity;
+use api::{LastFailover, LeaderStatus, MemberRole, MemberSettings, MemberStatus, PostgresCluster};
 use ha::{Announcement, Instant, MemberName, Peer, View};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use kube::core::{PartialObjectMeta, PartialObjectMetaExt as _};
 use kubernetes::pods::PodFacts;
 use kubernetes::{Calls, FieldManager, Guarded};
+use serde::Serialize;
 
 use self::leader_report::LeaderReport;
 use crate::peers::MemberNotes;
@@ -35,7 +37,7 @@ pub(crate) fn leader_status(
     pods: &BTreeMap<String, PodFacts>,
     last_failover: Option<LastFailover>,
     now: Instant,
-) -> PostgresClusterStatus {
+) -> LeaderStatus {
     let number = |n: u64| i64::try_from(n).ok();
     let is_switchover_requested = view.settings.switchover_in(leading.record.epoch).is_some();
     // Pods of pools sort before those of the default pool, which users look for first.
@@ -115,7 +117,7 @@ pub(crate) fn leader_status(
             }
         })
         .collect();
-    PostgresClusterStatus {
+    LeaderStatus {
         master: leading.primary.map(|_| view.member.name.0.clone()),
         epoch: number(leading.record.epoch.0),
         timeline: leading
@@ -132,7 +134,6 @@ pub(crate) fn leader_status(
         logical_slots: report.logical_slots.as_deref().map(<[_]>::to_vec),
         upgrade_report: report.upgrade.clone(),
         last_failover,
-        ..PostgresClusterStatus::default()
     }
 }
 
@@ -164,13 +165,10 @@ fn heard_lately(view: &View, member: &MemberName, now: Instant) -> bool {
     view.peers.get(member).is_some_and(|peer| now.since(peer.heard_at) < REPORTED_UNHEARD_AFTER)
 }
 
-pub(crate) async fn read_status(
-    calls: &Calls,
-    own_pod: &PodIdentity,
-) -> anyhow::Result<PostgresClusterStatus> {
+pub(crate) async fn read_status(calls: &Calls, own_pod: &PodIdentity) -> anyhow::Result<LeaderStatus> {
     let read: Guarded<PostgresCluster> = calls.get_status(&own_pod.namespace, &own_pod.cluster).await?;
     match read.0 {
-        Ok(cluster) => Ok(cluster.status.unwrap_or_default()),
+        Ok(cluster) => Ok(cluster.status.unwrap_or_default().leader),
         Err(unreadable) => unreadable.status().ok_or_else(|| anyhow::anyhow!(unreadable.reason)),
     }
 }
@@ -179,17 +177,49 @@ pub(crate) async fn apply_agent_status(
     calls: &Calls,
     own_pod: &PodIdentity,
     uid: &str,
-    status: &PostgresClusterStatus,
+    status: &LeaderStatus,
 ) -> anyhow::Result<()> {
-    apply_status(calls, FieldManager::AGENT_STATUS, (&own_pod.namespace, &own_pod.cluster, uid), status).await
+    apply_as(calls, FieldManager::AGENT_STATUS, (&own_pod.namespace, &own_pod.cluster, uid), status).await
+}
+
+/// A field of the status that a member writes whether or not it leads. Its JSON is a status with only that field.
+#[derive(Debug, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum StatusField<'a> {
+    Restored(&'a api::Restored),
+    Import(&'a api::ImportStatus),
+    LastRefusedImage(&'a api::RefusedImage),
+    LastStop(&'a api::LastStop),
+    Site(&'a api::site::SiteStatus),
+}
+
+impl StatusField<'_> {
+    /// Each field has its own manager, so that a write of one field does not remove another.
+    pub(crate) fn manager(&self) -> FieldManager {
+        match self {
+            Self::Restored(_) => FieldManager::RESTORE_STATUS,
+            Self::Import(_) => FieldManager::IMPORT_STATUS,
+            Self::LastRefusedImage(_) => FieldManager::IMAGE_STATUS,
+            Self::LastStop(_) => FieldManager::STOP_STATUS,
+            Self::Site(_) => FieldManager::SITE_STATUS,
+        }
+    }
+}
+
+pub(crate) async fn apply_status(
+    calls: &Calls,
+    cluster: &ClusterIdentity,
+    field: StatusField<'_>,
+) -> anyhow::Result<()> {
+    apply_as(calls, field.manager(), (&cluster.namespace, &cluster.name, &cluster.uid), &field).await
 }
 
 /// Applies a part of the status as `manager`, if the PostgresCluster still has this UID.
-pub(crate) async fn apply_status(
+async fn apply_as(
     calls: &Calls,
     manager: FieldManager,
     (namespace, cluster, uid): (&str, &str, &str),
-    status: &PostgresClusterStatus,
+    status: &impl Serialize,
 ) -> anyhow::Result<()> {
     let metadata = ObjectMeta {
         name: Some(cluster.to_owned()),
@@ -200,4 +230,19 @@ pub(crate) async fn apply_status(
     let object: PartialObjectMeta<PostgresCluster> = metadata.into_request_partial();
     calls.apply_status(manager, &object, status).await?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use api::PostgresClusterStatus;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_single_field_is_sent_under_its_name_in_the_status() {
+        let image = api::RefusedImage { image: "pg:17".into(), pod_uid: "u".into(), message: "why".into() };
+        let status = PostgresClusterStatus { last_refused_image: Some(image.clone()), ..Default::default() };
+        assert_eq!(json!(StatusField::LastRefusedImage(&image)), json!(status));
+    }
 }

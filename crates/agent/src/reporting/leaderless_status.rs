@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use api::{MemberStatus, PostgresClusterStatus, ProblemCode};
+use api::{LeaderStatus, MemberStatus, ProblemCode};
 use ha::{Announcement, Condition, Instant, MemberName, RecordView, View};
 use kubernetes::Calls;
 
@@ -139,7 +139,7 @@ pub(crate) async fn write_problems(
 }
 
 /// Returns the agents' part of the status, with the members' problems replaced by `problems`.
-fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) -> PostgresClusterStatus {
+fn with_problems(stored: LeaderStatus, mut problems: ProblemsByMember) -> LeaderStatus {
     let mut members = stored.members;
     let misses_leader = problems.values().any(|it| it.problem_code == Some(ProblemCode::NotHeard));
     for member in &mut members {
@@ -159,20 +159,7 @@ fn with_problems(stored: PostgresClusterStatus, mut problems: ProblemsByMember) 
         problem.write_to(&mut member);
         members.push(member);
     }
-    PostgresClusterStatus {
-        master: stored.master,
-        epoch: stored.epoch,
-        timeline: stored.timeline,
-        members,
-        databases: stored.databases,
-        backup: stored.backup,
-        wal_switch: stored.wal_switch,
-        proxies: stored.proxies,
-        logical_slots: stored.logical_slots,
-        upgrade_report: stored.upgrade_report,
-        last_failover: stored.last_failover,
-        ..PostgresClusterStatus::default()
-    }
+    LeaderStatus { members, ..stored }
 }
 
 #[cfg(test)]
@@ -234,22 +221,20 @@ mod tests {
         let problems = due(15).unwrap();
         for problem_code in [None, Some(ProblemCode::CommitsWait)] {
             let members = vec![MemberStatus { name: "pg-1".into(), problem_code, ..MemberStatus::default() }];
-            let status =
-                with_problems(PostgresClusterStatus { members, ..Default::default() }, problems.clone());
+            let status = with_problems(LeaderStatus { members, ..Default::default() }, problems.clone());
             assert_eq!(status.members[0].problem_code, problem_code.or(Some(ProblemCode::NotHeard)));
         }
     }
 
     #[test]
     fn the_leaders_logical_slots_stay() {
-        let stored = PostgresClusterStatus { logical_slots: Some(Vec::new()), ..Default::default() };
+        let stored = LeaderStatus { logical_slots: Some(Vec::new()), ..Default::default() };
         assert_eq!(with_problems(stored.clone(), ProblemsByMember::new()), stored);
     }
 
     #[test]
     fn the_leaders_roles_without_resource_stay() {
-        let stored =
-            PostgresClusterStatus { roles_without_resource: vec!["orders".into()], ..Default::default() };
+        let stored = LeaderStatus { roles_without_resource: vec!["orders".into()], ..Default::default() };
         assert_eq!(with_problems(stored.clone(), ProblemsByMember::new()), stored);
     }
 
@@ -260,7 +245,7 @@ mod tests {
         let announced = Announcement { parameters_refused: Some("invalid value".to_owned()), ..own(&view) };
         let problems =
             LeaderlessStatus::default().due((&view, &announced), &BTreeMap::new(), seconds(0)).unwrap();
-        let status = with_problems(PostgresClusterStatus::default(), problems);
+        let status = with_problems(LeaderStatus::default(), problems);
         let refused: Vec<_> =
             status.members.iter().map(|member| member.parameters_refused.as_deref()).collect();
         assert_eq!(refused, [Some("invalid value")]);
@@ -282,18 +267,16 @@ mod tests {
             problem: problem.map(str::to_owned),
             ..MemberStatus::default()
         };
-        let stored = PostgresClusterStatus {
+        let stored = LeaderStatus {
             master: Some("pg-1".into()),
             epoch: Some(3),
             members: vec![member("pg-0", Some("old")), member("pg-1", None)],
-            observed_generation: Some(7),
             backup: Some(api::BackupStatus::default()),
-            ..PostgresClusterStatus::default()
+            ..LeaderStatus::default()
         };
         let problems = [("pg-1", "new"), ("pg-2", "newer")].map(|(a, b)| (a.to_owned(), problem(b)));
         let status = with_problems(stored, problems.into());
         assert_eq!((status.master.as_deref(), status.epoch), (Some("pg-1"), Some(3)));
-        assert_eq!(status.observed_generation, None, "this field belongs to the operator");
         assert!(status.backup.is_some(), "the backups are still there");
         let third = MemberStatus { streaming: None, ..member("pg-2", Some("newer")) };
         assert_eq!(status.members, [member("pg-0", None), member("pg-1", Some("new")), third]);

@@ -38,7 +38,7 @@ enum SecondaryWrite {
     ReadLastFailover,
     Status {
         cluster_uid: String,
-        status: Box<api::PostgresClusterStatus>,
+        status: Box<api::LeaderStatus>,
     },
 }
 

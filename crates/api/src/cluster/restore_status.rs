@@ -131,6 +131,6 @@ impl crate::PostgresCluster {
     /// The report on the stop, if the cluster is stopped and has had no primary since that report.
     pub fn current_stop(&self) -> Option<&LastStop> {
         let status = self.status.as_ref().filter(|_| self.spec.instances == 0)?;
-        status.last_stop.as_deref().filter(|stop| Some(stop.epoch) >= status.epoch)
+        status.last_stop.as_deref().filter(|stop| Some(stop.epoch) >= status.leader.epoch)
     }
 }

@@ -59,7 +59,9 @@ fn uses_key(repository: &Repository, key: &str) -> bool {
 /// that was lost before the volumes got their note.
 async fn has_leader_used(calls: &Calls, observed: &ObservedCluster, key: &str) -> Result<bool, ApplyError> {
     let cluster = &observed.cluster;
-    let Some(report) = cluster.status.as_ref().and_then(|it| it.backup.as_ref()) else { return Ok(false) };
+    let Some(report) = cluster.status.as_ref().and_then(|it| it.leader.backup.as_ref()) else {
+        return Ok(false);
+    };
     let name = names::settings(&observed.facts.cluster);
     let map = calls.get::<ConfigMap>(&cluster.namespace().unwrap_or_default(), &name).await;
     let map = map.map_err(|source| ApplyError::object::<ConfigMap>(&name, source))?;

@@ -23,7 +23,7 @@ pub(super) async fn request(calls: &Calls, observed: &ObservedCluster) -> Result
     let (namespace, name) = (original.namespace().unwrap_or_default(), names::settings(&original.name_any()));
     let settings = calls.get::<ConfigMap>(&namespace, &name).await?;
     let open = settings.and_then(|it| it.data?.get(names::WAL_SWITCH_KEY)?.parse::<Timestamp>().ok());
-    let answered = original.status.as_ref().and_then(|it| Some(it.wal_switch.as_ref()?.covers.0));
+    let answered = original.status.as_ref().and_then(|it| Some(it.leader.wal_switch.as_ref()?.covers.0));
     // A switch cannot cover a time that has not come yet.
     let own = (needed <= observed.now).then_some(needed);
     let wanted = open.max(own).filter(|time| Some(*time) > answered);

@@ -129,7 +129,7 @@ async fn awaits_backup_after_upgrade(
     let Some(RecordRead::Known(snapshot)) = lease.map(RecordRead::of) else { return Ok(false) };
     let Some(upgraded) = &snapshot.record().upgraded else { return Ok(false) };
     let directory = snapshot.record().backup_directory().to_string();
-    let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let report = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     let is_current =
         version == Some(upgraded.major.into()) && report.is_some_and(|it| it.cluster_uid == directory);
     Ok(!is_current || !plan::has_backup(cluster))

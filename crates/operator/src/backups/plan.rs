@@ -44,7 +44,7 @@ pub(super) fn make_plan(
     objects: Vec<PostgresBackup>,
     now: Timestamp,
 ) -> BackupPlan {
-    let status = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let status = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     let at_standby = cluster.is_standby_site().then(|| AT_STANDBY_SITE.to_owned());
     let mut plan = BackupPlan::default();
     let mut shown = BTreeSet::new();
@@ -111,7 +111,7 @@ fn is_in_earlier_directory(cluster: &PostgresCluster, object: &PostgresBackup) -
         return cluster.site_status().is_some_and(|site| site.earlier_directories.contains(directory));
     }
     let uid_of = |directory: &str| BackupDirectory::parse(directory).cluster_uid;
-    let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let report = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     report.is_some_and(|now| uid_of(&now.cluster_uid) != uid_of(directory))
 }
 
@@ -272,7 +272,8 @@ fn object_for(
         ..ObjectMeta::default()
     };
     cluster.spec.common_metadata.add_to(&mut metadata);
-    let cluster_uid = cluster.status.as_ref().and_then(|it| Some(it.backup.as_ref()?.cluster_uid.clone()));
+    let cluster_uid =
+        cluster.status.as_ref().and_then(|it| Some(it.leader.backup.as_ref()?.cluster_uid.clone()));
     let status = PostgresBackupStatus { cluster_uid, ..completed(repository, backup) };
     PostgresBackup { metadata, spec, status: Some(status) }
 }
@@ -326,7 +327,7 @@ mod tests {
     fn only_its_own_directory_expires_a_requested_backup() {
         let status_in = |directory: &str, backups: Value, before: Value| {
             let mut cluster = cluster(&json!({"backups": backups}));
-            cluster.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = directory.into();
+            cluster.status.as_mut().unwrap().leader.backup.as_mut().unwrap().cluster_uid = directory.into();
             make_plan(&cluster, vec![object("now", &json!({}), &before)]).statuses.remove(0).1
         };
         for (made_in, now, phase) in [
@@ -348,7 +349,7 @@ mod tests {
         shown.status = Some(make_plan(&first, vec![shown.clone()]).statuses.remove(0).1);
         let mut restored = cluster(&json!({"backups": []}));
         assert_eq!(names(&make_plan(&restored, vec![shown.clone()]).outdated), ["shown"]);
-        restored.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = "restored".into();
+        restored.status.as_mut().unwrap().leader.backup.as_mut().unwrap().cluster_uid = "restored".into();
         let mut without_repository = restored.clone();
         without_repository.spec.backup.as_mut().unwrap().repositories[0].name = "other".into();
         assert!(make_plan(&without_repository, vec![shown.clone()]).outdated.is_empty());
@@ -441,7 +442,7 @@ mod tests {
         let far = json!({"name": "far", "gcs": {"bucket": "far", "credentialsSecret": "key"}});
         cluster.spec.backup.as_mut().unwrap().repositories.insert(0, serde_json::from_value(far).unwrap());
         let far = json!({"name": "far", "backups": [stored("20261221-010000F", None)]});
-        let reports = &mut cluster.status.as_mut().unwrap().backup.as_mut().unwrap().repositories;
+        let reports = &mut cluster.status.as_mut().unwrap().leader.backup.as_mut().unwrap().repositories;
         reports.push(serde_json::from_value(far).unwrap());
         let objects = vec![
             object("done", &json!({}), &json!({"phase": "Completed", "repository": "main"})),

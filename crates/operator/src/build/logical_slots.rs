@@ -12,9 +12,9 @@ pub(crate) const HOW_TO_GET_READY: &str = "a standby gets a slot only while its 
 /// The slots, if the current leader has reported them.
 pub(crate) fn of_current_leader(observed: &ObservedCluster) -> Option<&[LogicalSlotStatus]> {
     let (status, record) = (observed.cluster.status.as_ref()?, observed.objects.known_record()?);
-    let is_current =
-        observed.facts.leadership.accepts_writes() && u64::try_from(status.epoch?) == Ok(record.epoch.0);
-    status.logical_slots.as_deref().filter(|_| is_current)
+    let is_current = observed.facts.leadership.accepts_writes()
+        && u64::try_from(status.leader.epoch?) == Ok(record.epoch.0);
+    status.leader.logical_slots.as_deref().filter(|_| is_current)
 }
 
 /// For example "the logical slots a, b". `None` if there are none.

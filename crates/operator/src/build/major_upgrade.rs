@@ -47,7 +47,7 @@ pub(super) fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster, mem
         // The leader keeps its report until the status has taken it over.
         let is_reported = observed.reported_step(target) == Some(UpgradeStep::Done);
         // Another digest would restart the leader's work, so an unreadable record must not change it.
-        let shown = || Some(observed.cluster.status.as_ref()?.upgrade.as_ref()?.digest.as_str());
+        let shown = || Some(observed.cluster.status.as_ref()?.operator.upgrade.as_ref()?.digest.as_str());
         let digest = attempted(observed).or_else(shown).unwrap_or_default();
         let default = MajorUpgrade::new(target.to);
         members.settings.upgrade =
@@ -63,7 +63,8 @@ pub(super) fn decide(observed: &ObservedCluster, cluster: &ValidatedCluster, mem
             && !plan.is_attempted
             && plan.obstacles.is_empty()
             && plan.window.is_none();
-        let report = observed.cluster.status.as_ref().and_then(|status| status.upgrade_report.as_ref());
+        let report =
+            observed.cluster.status.as_ref().and_then(|status| status.leader.upgrade_report.as_ref());
         let report = report.filter(|it| may_begin && it.digest == plan.digest && it.obstacles.is_empty());
         let consent = report.and_then(|report| report.request.clone());
         UpgradeSettings {

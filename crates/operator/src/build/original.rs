@@ -22,10 +22,11 @@ pub fn describe(observed: &ObservedCluster) -> Option<Original> {
     }
     let (original, needed) = find_in_any_state(observed)?;
     let status = original.status.as_ref()?;
-    let stopped = original.spec.instances == 0 && status.instances == Some(0);
-    let answer = status.wal_switch.clone().filter(|switch| switch.covers.0 >= needed);
+    let stopped = original.spec.instances == 0 && status.operator.instances == Some(0);
+    let answer = status.leader.wal_switch.clone().filter(|switch| switch.covers.0 >= needed);
     let position = answer.or_else(|| Some(original.current_stop().filter(|_| stopped)?.wal_end.clone()));
-    let (backup, restore) = (status.backup.as_ref()?, observed.cluster.spec.bootstrap.restore.as_ref()?);
+    let (backup, restore) =
+        (status.leader.backup.as_ref()?, observed.cluster.spec.bootstrap.restore.as_ref()?);
     // With `clusterUid`, the copy may call the repository by another name than the original does.
     let named = restore.repository.as_ref().and_then(|name| backup.repository(name));
     let report = named.or(backup.repositories.first());
@@ -88,12 +89,13 @@ fn find_in_any_state(observed: &ObservedCluster) -> Option<(&PostgresCluster, Ti
     // A standby site has no leader to ask, and its reports are from an earlier directory.
     let original = source_of(observed).filter(|it| !it.is_standby_site())?;
     let restore = observed.cluster.spec.bootstrap.restore.as_ref()?;
-    let directory = &original.status.as_ref()?.backup.as_ref()?.cluster_uid;
+    let directory = &original.status.as_ref()?.leader.backup.as_ref()?.cluster_uid;
     if observed.restored_directory(restore).is_some_and(|wanted| wanted != *directory) {
         return None;
     }
     let target = restore.target.clone().unwrap_or_default();
-    let stopped_on = original.status.as_ref()?.timeline.filter(|_| original.may_have_stopped_unarchived());
+    let stopped_on =
+        original.status.as_ref()?.leader.timeline.filter(|_| original.may_have_stopped_unarchived());
     if target.immediate || target.timeline.is_some_and(|timeline| Some(i64::from(timeline)) != stopped_on) {
         return None;
     }

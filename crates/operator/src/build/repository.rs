@@ -150,7 +150,7 @@ pub(super) fn renew_certificate(
 
 /// A backup to any repository counts, because a refused spec does not say reliably which one is the volume.
 fn is_backup_running(cluster: &PostgresCluster) -> bool {
-    let report = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let report = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     report.is_some_and(|report| report.repositories.iter().any(|it| it.running.is_some()))
 }
 

@@ -141,7 +141,7 @@ impl Round<'_> {
             self.report_postponed(cluster, &all, ResourceRefusal::new(Reason::Paused, why)).await;
             return Ok(Some(Action::await_change()));
         }
-        let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
+        let pinned = cluster.status.as_ref().and_then(|status| status.operator.pinned.as_ref());
         if pinned.is_some_and(|pinned| !pinned.oldest_agent.is_supported()) {
             let why = format!(
                 "the cluster {name} is held, so nothing is changed in it; see its condition AgentOutdated"

@@ -75,7 +75,7 @@ pub(super) fn resources(roles: &[PostgresRole], databases: &[PostgresDatabase]) 
 
 /// The leader's last report on a resource. It may be about an older version of the resource.
 pub(super) fn report_on<'a>(cluster: &'a PostgresCluster, resource: &Resource) -> Option<&'a Applied> {
-    cluster.status.as_ref()?.databases.iter().find(|report| report.uid == resource.uid())
+    cluster.status.as_ref()?.leader.databases.iter().find(|report| report.uid == resource.uid())
 }
 
 fn is_foreign(metadata: &ObjectMeta, cluster: &ClusterReference) -> bool {

@@ -400,8 +400,10 @@ fn is_writable(
 fn streaming_standbys(cluster: &PostgresCluster, record: &ha::Record) -> BTreeSet<String> {
     let Some(status) = &cluster.status else { return BTreeSet::new() };
     let leader = record.leader.as_ref().map(|leader| leader.name.0.as_str());
-    let of_this_epoch = status.epoch.is_some() && status.epoch == i64::try_from(record.epoch.0).ok();
+    let of_this_epoch =
+        status.leader.epoch.is_some() && status.leader.epoch == i64::try_from(record.epoch.0).ok();
     status
+        .leader
         .members
         .iter()
         .filter(|member| of_this_epoch && member.streaming == Some(true) && leader != Some(&member.name))

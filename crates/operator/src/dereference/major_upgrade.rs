@@ -148,8 +148,9 @@ fn stage_before_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> Up
         return UpgradeStage::Pending;
     }
     let is_restarting = cluster.status.as_ref().is_some_and(|status| {
-        status.master.as_ref() == facts.leadership.leader()
-            && !(facts.leadership.accepts_writes() && status.epoch == i64::try_from(record.epoch.0).ok())
+        status.leader.master.as_ref() == facts.leadership.leader()
+            && !(facts.leadership.accepts_writes()
+                && status.leader.epoch == i64::try_from(record.epoch.0).ok())
     });
     if record.upgrade.is_some() {
         UpgradeStage::Converting
@@ -162,7 +163,7 @@ fn stage_before_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> Up
 
 fn stage_after_commit(observed: &ObservedCluster, target: &UpgradeTarget) -> UpgradeStage {
     let status = observed.cluster.status.as_ref();
-    let is_analysed = status.and_then(|it| it.upgrade_report.as_ref()?.finished) == Some(target.to);
+    let is_analysed = status.and_then(|it| it.leader.upgrade_report.as_ref()?.finished) == Some(target.to);
     let awaits_backup = observed
         .cluster
         .condition(Kind::BackupHealthy)
@@ -198,7 +199,14 @@ fn correct_members(observed: &mut ObservedCluster, target: &UpgradeTarget, stage
 impl ObservedCluster {
     /// The step in the present status.
     pub fn reported_step(&self, target: &UpgradeTarget) -> Option<UpgradeStep> {
-        self.cluster.status.as_ref()?.upgrade.as_ref().filter(|it| it.to == target.to).map(|it| it.step)
+        self.cluster
+            .status
+            .as_ref()?
+            .operator
+            .upgrade
+            .as_ref()
+            .filter(|it| it.to == target.to)
+            .map(|it| it.step)
     }
 
     /// The leader, while the pod that the record names exists and stays.
@@ -234,7 +242,7 @@ impl ObservedCluster {
         let reports_old_version = |pod: &Pod| {
             let name = pod.name_any();
             let set = self.objects.stateful_set_of(&self.facts.member(&name)?.pool)?;
-            let reported = self.cluster.status.as_ref()?.members.iter().find(|it| it.name == name)?;
+            let reported = self.cluster.status.as_ref()?.leader.members.iter().find(|it| it.name == name)?;
             let is_current =
                 template_hash(Some(&pod.metadata)) == template_hash(set.spec.template.metadata.as_ref());
             Some(!is_current && reported.version.as_ref()?.starts_with(&target.from.to_string()))

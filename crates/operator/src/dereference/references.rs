@@ -170,7 +170,7 @@ async fn read_outline(
 /// The operator does not read that Secret, so it goes by the members' reports.
 pub(super) fn find_member_without_hba_secret(cluster: &api::PostgresCluster) -> Option<String> {
     cluster.spec.postgres.hba_secret.as_ref()?;
-    cluster.status.as_ref()?.members.iter().find_map(|member| {
+    cluster.status.as_ref()?.leader.members.iter().find_map(|member| {
         let (code, _) = member.refusal()?;
         (code == api::RefusalCode::HbaSecret).then(|| member.name.clone())
     })

@@ -17,7 +17,7 @@ pub(super) async fn read(
     let has_time = restore.target.as_ref().is_some_and(|target| target.time.is_some());
     let Some(directory) = restore.cluster_uid.as_ref() else { return Ok(None) };
     let writes_there = |cluster: &PostgresCluster| {
-        let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+        let backup = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
         backup.is_some_and(|backup| backup.cluster_uid == *directory)
             && (has_time || cluster.may_have_stopped_unarchived())
     };

@@ -38,8 +38,8 @@ impl VolumeFaults {
         members.sort();
         members.dedup();
         let fault_of = |member: String| {
-            let report = status.members.iter().find(|it| it.name == member);
-            let known = status.faulty_volumes.iter().find(|it| it.member == member).cloned();
+            let report = status.leader.members.iter().find(|it| it.name == member);
+            let known = status.operator.faulty_volumes.iter().find(|it| it.member == member).cloned();
             let Some(fault) = report.and_then(|it| it.volume_fault) else {
                 return known.filter(|_| !report.is_some_and(|it| has_answered(it, facts)));
             };
@@ -88,7 +88,7 @@ fn next_remount(
             at: Time(now),
         })
     });
-    let Some(last) = cluster.status.as_ref()?.last_remount.as_deref() else {
+    let Some(last) = cluster.status.as_ref()?.operator.last_remount.as_deref() else {
         return due.next().map(RemountStep::Note);
     };
     match due.clone().find(|it| it.pod_uid == last.pod_uid) {

@@ -61,8 +61,11 @@ async fn ask_unless_confirmed(
     // its standbys do not.
     let is_whole =
         facts.leadership.accepts_writes() && facts.in_any_electorate.iter().all(|pod| facts.is_ready(pod));
-    let was_outdated =
-        cluster.status.iter().flat_map(|it| &it.conditions).any(|it| it.reason == Reason::RecordOutdated);
+    let was_outdated = cluster
+        .status
+        .iter()
+        .flat_map(|it| &it.operator.conditions)
+        .any(|it| it.reason == Reason::RecordOutdated);
     if let Some(leader) = record.leader.as_ref().filter(|_| is_whole && !was_outdated)
         && let Some(address) = addresses.get(&leader.name)
         && ask(&leader.name, *address).await.is_ok_and(|kept| kept.confirm(record).is_ok())

@@ -32,7 +32,7 @@ impl ClusterGauge {
 }
 
 pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Vec<(&'static str, String)>> {
-    let conditions = cluster.status.iter().flat_map(|status| &status.conditions);
+    let conditions = cluster.status.iter().flat_map(|status| &status.operator.conditions);
     conditions
         .map(|it| {
             vec![("type", it.type_.clone()), ("status", it.status.clone()), ("reason", it.reason.clone())]
@@ -41,7 +41,11 @@ pub(super) fn conditions(cluster: &PostgresCluster) -> Vec<Vec<(&'static str, St
 }
 
 pub(super) fn phase(cluster: &PostgresCluster) -> Vec<Vec<(&'static str, String)>> {
-    cluster.status.iter().filter_map(|status| Some(vec![("phase", format!("{:?}", status.phase?))])).collect()
+    cluster
+        .status
+        .iter()
+        .filter_map(|status| Some(vec![("phase", format!("{:?}", status.operator.phase?))]))
+        .collect()
 }
 
 /// The temporary cluster of a restore drill is left out, because its original reports on the drill.

@@ -75,7 +75,7 @@ pub(crate) fn promote(observed: &ObservedCluster) -> Option<Verdict<SiteOrder>> 
             when you unset it";
         return Some(Verdict::new(Reason::Paused, message));
     }
-    let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
+    let pinned = cluster.status.as_ref().and_then(|status| status.operator.pinned.as_ref());
     if pinned.is_some_and(|it| !it.oldest_agent.is_supported())
         && passed_on(observed, request.order()).is_none()
     {

@@ -52,7 +52,7 @@ pub(super) fn conditions(
     upgraded_directory: Option<&str>,
 ) -> Vec<WantedCondition> {
     // A report on the directory from before a major upgrade says nothing about the present backups.
-    let reports = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let reports = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     let reports = reports.filter(|reports| upgraded_directory.is_none_or(|it| reports.cluster_uid == it));
     let unreported = RepositoryStatus::default();
 
@@ -113,8 +113,9 @@ fn judge(
 /// The directory of a major upgrade begins without a backup, so the operator need not wait for a leader to read it.
 fn is_known_to_be_empty(directory: &str, cluster: &PostgresCluster) -> bool {
     let Some(status) = &cluster.status else { return false };
-    let is_report_older = status.backup.as_ref().is_some_and(|report| report.cluster_uid != directory);
-    let is_starting = status.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting);
+    let is_report_older = status.leader.backup.as_ref().is_some_and(|report| report.cluster_uid != directory);
+    let is_starting =
+        status.operator.upgrade.as_ref().is_some_and(|upgrade| upgrade.step == UpgradeStep::Starting);
     let was_empty = cluster.condition(Kind::BackupHealthy).is_some_and(|it| it.reason == Reason::FirstBackup);
     is_report_older || is_starting || was_empty
 }
@@ -195,7 +196,7 @@ mod tests {
             ("u-18", unread, Reason::Unknown),
         ] {
             let mut cluster = cluster_with(&change);
-            cluster.status.as_mut().unwrap().backup.as_mut().unwrap().cluster_uid = directory.into();
+            cluster.status.as_mut().unwrap().leader.backup.as_mut().unwrap().cluster_uid = directory.into();
             assert_eq!(conditions(&cluster, Some("u-18"))[0].reason, reason, "{directory} {change}");
         }
     }

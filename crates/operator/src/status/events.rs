@@ -1,7 +1,7 @@
 //! The Events of a PostgresCluster.
 
 use api::{
-    PostgresCluster, PostgresClusterStatus,
+    OperatorStatus, PostgresCluster,
     health::{Kind, Reason, Repetition},
     requests::{Request as _, RequestState, RequestStatus},
     site::SitePromote,
@@ -22,7 +22,7 @@ use crate::{
 pub(super) async fn send_events(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
     applied: &ApplyOutcome,
 ) {
     let Changes { record_created, deleted_pod, removed_selectors, .. } = &applied.changes;
@@ -72,13 +72,14 @@ pub(super) async fn send_events(
 pub(super) async fn report_conditions(
     events: &EventRecorder,
     inputs: &StatusInputs<'_>,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     let cluster = &inputs.observed.cluster;
     let shows_start = start::is_shown_by(status);
     let is_start = shows_start && start::is_under_way(inputs);
     // The warning was held back during the start, so it is due although the reason is the same.
-    let has_start_ended = !shows_start && cluster.status.as_ref().is_some_and(start::is_shown_by);
+    let has_start_ended =
+        !shows_start && cluster.status.as_ref().is_some_and(|it| start::is_shown_by(&it.operator));
     for &kind in Kind::ALL {
         let Some(now) = status.conditions.iter().find(|it| it.type_ == kind) else { continue };
         let Ok(reason) = now.reason.parse::<Reason>() else { continue };
@@ -146,11 +147,12 @@ async fn report_secrets(events: &EventRecorder, cluster: &PostgresCluster, chang
 pub(super) async fn report_requests(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     // No Events were sent for the first status, which only says that the operator has seen the cluster.
-    let before = cluster.status.as_ref().filter(|status| status.observed_generation > Some(api::UNOBSERVED));
-    let before = before.map(|status| &status.requests);
+    let before =
+        cluster.status.as_ref().filter(|status| status.operator.observed_generation > Some(api::UNOBSERVED));
+    let before = before.map(|status| &status.operator.requests);
     for (name, RequestStatus { value, state, reason, message }) in &status.requests {
         let earlier = before.and_then(|before| before.get(name));
         let is_known = earlier.is_some_and(|earlier| earlier.value == *value && earlier.reason == *reason);
@@ -181,7 +183,7 @@ pub(super) async fn report_requests(
 pub(super) async fn report_promotion(
     events: &EventRecorder,
     observed: &ObservedCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     let cluster = &observed.cluster;
     let warnings = completion::warnings(observed);
@@ -196,9 +198,10 @@ pub(super) async fn report_promotion(
 pub(super) async fn report_upgrade(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
-    let before = cluster.status.as_ref().and_then(|status| status.upgrade.as_ref()).map(|it| it.step);
+    let before =
+        cluster.status.as_ref().and_then(|status| status.operator.upgrade.as_ref()).map(|it| it.step);
     let Some(upgrade) = status.upgrade.as_ref().filter(|it| Some(it.step) != before) else { return };
     tracing::info!(cluster = %cluster.name_any(), to = upgrade.to, step = ?upgrade.step, "major upgrade");
     events
@@ -216,7 +219,7 @@ pub(super) async fn report_upgrade(
 pub(super) async fn report_import(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     let has_ended = status.conditions.iter().any(|it| it.type_ == Kind::ImportSourceChanged);
     if has_ended && cluster.condition(Kind::ImportSourceChanged).is_none() {

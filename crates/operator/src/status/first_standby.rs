@@ -52,7 +52,7 @@ fn faults<'a>(inputs: &StatusInputs<'a>) -> impl Iterator<Item = (&'a str, &'a s
 /// Whether the wait is part of the cluster's creation. Only a leader that serves writes `status.epoch`.
 pub(super) fn is_initialising(inputs: &StatusInputs<'_>) -> bool {
     waiting_leader(inputs).is_some()
-        && inputs.observed.cluster.status.as_ref().is_none_or(|it| it.epoch.is_none())
+        && inputs.observed.cluster.status.as_ref().is_none_or(|it| it.leader.epoch.is_none())
 }
 
 /// Whether the cluster is being created, and will accept writes without a user's help.

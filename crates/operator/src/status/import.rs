@@ -20,8 +20,8 @@ pub(super) fn conditions(observed: &ObservedCluster) -> Vec<WantedCondition> {
     let cluster = &observed.cluster;
     let status = cluster.status.as_ref();
     // `has_data` also holds when one read of the record fails.
-    let is_certain =
-        observed.objects.known_record().is_some() || status.is_some_and(|it| it.system_identifier.is_some());
+    let is_certain = observed.objects.known_record().is_some()
+        || status.is_some_and(|it| it.operator.system_identifier.is_some());
     if cluster.spec.bootstrap.import.is_none() || !observed.has_data() || !is_certain {
         return Vec::new();
     }
@@ -52,7 +52,7 @@ pub(super) fn conditions(observed: &ObservedCluster) -> Vec<WantedCondition> {
             vec![skipped(Reason::RestoredInstead, why)]
         }
         // A member writes its report before it first leads, so a status that shows a leader is recent enough.
-        (Some(_), None) if status.is_none_or(|it| it.epoch.is_none()) => Vec::new(),
+        (Some(_), None) if status.is_none_or(|it| it.leader.epoch.is_none()) => Vec::new(),
         _ => vec![skipped(
             Reason::DataExisted,
             "nothing was imported, because the cluster had its data before it was asked to import",

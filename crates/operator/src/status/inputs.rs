@@ -215,7 +215,7 @@ impl<'a> StatusInputs<'a> {
     pub(super) fn commit_stall(&self) -> Option<String> {
         let record = self.observed.objects.known_record()?;
         let (leader, epoch) =
-            (&record.leader.as_ref()?.name.0, self.observed.cluster.status.as_ref()?.epoch?);
+            (&record.leader.as_ref()?.name.0, self.observed.cluster.status.as_ref()?.leader.epoch?);
         let member = self.reported_members().iter().find(|member| member.name == *leader)?;
         let problem = member.problem.as_ref()?;
         let is_current =

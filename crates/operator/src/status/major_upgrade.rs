@@ -37,7 +37,7 @@ pub(super) fn describe(
     let stored = observed.facts.upgrade.as_ref();
     let Some(target) = desired.map_or(stored.map(|it| &it.target), |it| it.cluster.choices.upgrade.as_ref())
     else {
-        return observed.cluster.status.as_ref()?.upgrade.clone().filter(|it| it.step == Step::Done);
+        return observed.cluster.status.as_ref()?.operator.upgrade.clone().filter(|it| it.step == Step::Done);
     };
     let stage = stored.filter(|it| it.target.to == target.to).map_or(Stage::Pending, |it| it.stage);
     let members = desired.map(|it| applied.members_after_refusal.as_ref().unwrap_or(&it.members));
@@ -107,7 +107,7 @@ fn describe_analysis(status: &UpgradeStatus) -> String {
 }
 
 fn report_about<'a>(observed: &'a ObservedCluster, digest: &str) -> Option<&'a UpgradeReport> {
-    observed.cluster.status.as_ref()?.upgrade_report.as_ref().filter(|it| it.digest == digest)
+    observed.cluster.status.as_ref()?.leader.upgrade_report.as_ref().filter(|it| it.digest == digest)
 }
 
 /// Keeps what earlier reports have said, because the leader's agent restarts during an upgrade.
@@ -117,7 +117,7 @@ fn gather_results(
     stage: Stage,
     digest: Option<&str>,
 ) -> UpgradeStatus {
-    let before = observed.cluster.status.as_ref().and_then(|it| it.upgrade.clone());
+    let before = observed.cluster.status.as_ref().and_then(|it| it.operator.upgrade.clone());
     let before = before
         .filter(|it| it.to == target.to && digest.is_none_or(|digest| digest == it.digest))
         .unwrap_or_default();

@@ -82,7 +82,7 @@ pub(super) fn is_unsettled(observed: &ObservedCluster) -> bool {
         .cluster
         .status
         .as_ref()
-        .is_some_and(|it| it.observed_generation == observed.cluster.metadata.generation);
+        .is_some_and(|it| it.operator.observed_generation == observed.cluster.metadata.generation);
     let is_settled = is_applied
         && updated == Some(wanted.replicas)
         && proxy.pods.iter().all(|pod| is_serving(proxy, pod) || is_ending(pod));

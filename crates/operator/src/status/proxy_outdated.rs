@@ -16,7 +16,7 @@ pub(super) fn proxy_outdated(inputs: &StatusInputs<'_>) -> Option<WantedConditio
     if inputs.is_stopped() || cluster.spec.proxy.is_none() && !may_run {
         return None;
     }
-    let report = cluster.status.as_ref().and_then(|status| status.proxies.clone()).unwrap_or_default();
+    let report = cluster.status.as_ref().and_then(|status| status.leader.proxies.clone()).unwrap_or_default();
     let is_old = |revision: Option<AgentRevision>| revision.is_some_and(|it| !it.is_supported());
     let mut remedies = Vec::new();
     if is_old(report.oldest) || (may_run && inputs.hold.is_some()) {

@@ -41,7 +41,7 @@ pub(super) fn phase(inputs: &StatusInputs<'_>) -> Phase {
         }
         Leadership::Led { .. } if inputs.leader_doubt().is_some() => Phase::Degraded,
         Leadership::Led { .. } if start::is_under_way(inputs) => {
-            let before = inputs.observed.cluster.status.as_ref().and_then(|status| status.phase);
+            let before = inputs.observed.cluster.status.as_ref().and_then(|status| status.operator.phase);
             before.filter(|phase| *phase == Phase::Initialising).unwrap_or(Phase::Updating)
         }
         Leadership::Led { writable: false, .. } if facts.members.is_empty() => Phase::Stopped,

@@ -4,7 +4,7 @@
 //! that it has last written, and gives the advice as soon as it knows of a fault or the start takes too long.
 
 use api::{
-    MemberStatus, Phase, PostgresClusterStatus, ProblemCode,
+    MemberStatus, OperatorStatus, Phase, ProblemCode,
     health::{Kind, Reason, WantedCondition},
 };
 use jiff::SignedDuration;
@@ -39,7 +39,7 @@ pub(super) fn is_under_way(inputs: &StatusInputs<'_>) -> bool {
 }
 
 /// Whether this status is that of a start. A fault has the same reasons, but another phase.
-pub(super) fn is_shown_by(status: &PostgresClusterStatus) -> bool {
+pub(super) fn is_shown_by(status: &OperatorStatus) -> bool {
     let ready = status.conditions.iter().find(|it| it.type_ == Kind::Ready);
     matches!(status.phase, Some(Phase::Initialising | Phase::Updating))
         && ready.is_some_and(|it| it.reason.parse().is_ok_and(is_reason_of_start))
@@ -57,7 +57,7 @@ fn is_planned(observed: &ObservedCluster) -> bool {
         Some(Reason::Stopped | Reason::Initialising) => true,
         Some(Reason::Writable) => is_leader_rolled(observed),
         // `Ready` has been false since the stop, but the start itself changes these two conditions.
-        _ if cluster.status.as_ref().is_some_and(is_shown_by) => {
+        _ if cluster.status.as_ref().is_some_and(|it| is_shown_by(&it.operator)) => {
             let mut conditions =
                 [Kind::Degraded, Kind::Progressing].into_iter().filter_map(|kind| cluster.condition(kind));
             conditions.any(|it| has_changed_lately(it, observed))

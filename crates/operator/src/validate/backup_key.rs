@@ -61,7 +61,8 @@ pub fn find_warning(observed: &ObservedCluster) -> Option<String> {
 
 fn may_have_backups(observed: &ObservedCluster, repository: &Repository) -> bool {
     let cluster = &observed.cluster;
-    let report = cluster.status.as_ref().and_then(|it| it.backup.as_ref()?.repository(&repository.name));
+    let report =
+        cluster.status.as_ref().and_then(|it| it.leader.backup.as_ref()?.repository(&repository.name));
     repository.read_only
         || cluster.spec.bootstrap.restore.is_some()
         || report

@@ -103,7 +103,8 @@ impl EarlierChoices {
             } else {
                 allowed_update(observed)
             };
-        let oldest_sidecar = cluster.status.as_ref().and_then(|it| it.proxies.as_ref()?.oldest_sidecar);
+        let oldest_sidecar =
+            cluster.status.as_ref().and_then(|it| it.leader.proxies.as_ref()?.oldest_sidecar);
         Self {
             is_agent_lost,
             has_old_sidecar: cluster.spec.proxy.is_some()
@@ -263,7 +264,7 @@ fn derive_from_objects(observed: &ObservedCluster, defaults: &Defaults) -> Choic
     let ObservedCluster { cluster, objects, .. } = observed;
     let in_settings = objects.member_settings().map(|settings| settings.version);
     let oldest_agent = agent_revision::derive_oldest(objects);
-    let in_status = || Some(cluster.status.as_ref()?.pinned.as_ref()?.version);
+    let in_status = || Some(cluster.status.as_ref()?.operator.pinned.as_ref()?.version);
     let note = observed.volume_note();
     let noted = note.as_ref().and_then(|note| note.version);
     let version = noted.or(in_settings).or(cluster.spec.version).or_else(in_status).unwrap_or(defaults.major);

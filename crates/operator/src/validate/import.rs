@@ -11,7 +11,7 @@ const EXCLUDES_EXTENSIONS: i32 = 17;
 pub(super) fn check(observed: &ObservedCluster, major: i32) -> Result<(), SpecRefusal> {
     let status = observed.cluster.status.as_ref();
     // `has_data` also holds when one read of the record fails, which must not let a removal through.
-    let has_begun = status.is_some_and(|it| it.import.is_some() && it.system_identifier.is_none());
+    let has_begun = status.is_some_and(|it| it.import.is_some() && it.operator.system_identifier.is_none());
     if observed.has_data() && (!has_begun || observed.objects.known_record().is_some()) {
         return Ok(());
     }

@@ -134,7 +134,7 @@ pub(super) fn check_accepted_risks(
 pub(super) fn endangers_slots(observed: &ObservedCluster, choices: &Choices) -> bool {
     let Some(target) = choices.pending_upgrade() else { return false };
     let cluster = &observed.cluster;
-    let may_have_slots = match cluster.status.as_ref().and_then(|it| it.logical_slots.as_ref()) {
+    let may_have_slots = match cluster.status.as_ref().and_then(|it| it.leader.logical_slots.as_ref()) {
         Some(slots) => slots.iter().any(|slot| slot.ends_with_leader && slot.lost.is_none()),
         None => cluster.spec.logical_replication.enabled && target.from < 17,
     };

@@ -56,7 +56,7 @@ pub(super) fn resolve(observed: &ObservedCluster) -> Result<PostgresCluster, Spe
     // This name contains a slash, so it cannot collide with a repository name that a user chose.
     let own_name = restore.repository.insert(format!("{name}/{}", repository.name)).clone();
     backup.repositories.push(Repository { name: own_name, ..repository.for_reader(&name) });
-    spec.version = spec.version.or(status.pinned.map(|pinned| pinned.version));
+    spec.version = spec.version.or(status.operator.pinned.map(|pinned| pinned.version));
     Ok(cluster)
 }
 
@@ -98,7 +98,7 @@ fn newest_directory(source: &PostgresCluster) -> Result<String, &'static str> {
     if source.is_standby_site() {
         return source.site_status().and_then(|site| site.directory.clone()).ok_or(NO_DIRECTORY);
     }
-    let backup = source.status.as_ref().and_then(|status| status.backup.as_ref());
+    let backup = source.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     backup.map(|it| it.cluster_uid.clone()).ok_or(NO_BACKUP)
 }
 

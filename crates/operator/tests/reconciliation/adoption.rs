@@ -138,7 +138,8 @@ fn only_a_cluster_that_was_created_for_a_restore_is_not_ready_without_it() {
         status(cluster).conditions.into_iter().find(|it| it.type_ == Kind::RestoreSkipped).map(|it| it.reason)
     };
     let edited = |before, after| {
-        let mut cluster = PostgresCluster { status: Some(status(&with_spec(before))), ..with_spec(after) };
+        let mut cluster = with_spec(after);
+        cluster.status.get_or_insert_default().operator = status(&with_spec(before));
         cluster.metadata.generation = Some(2);
         cluster
     };

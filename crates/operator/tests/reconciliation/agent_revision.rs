@@ -1,7 +1,7 @@
 //! Tests which agent the members get, and when a cluster is held because its agent is too old.
 
 use api::{
-    AgentRevision, PostgresCluster, PostgresClusterStatus,
+    AgentRevision, OperatorStatus, PostgresCluster,
     health::Kind,
     names::labels::{AGENT_REVISION, RESTARTED_AT},
 };
@@ -32,10 +32,7 @@ fn running(revision: u32) -> ObservedObjects {
     rolled_out(&made)
 }
 
-fn reconcile(
-    cluster: &PostgresCluster,
-    objects: &ObservedObjects,
-) -> (ValidatedCluster, PostgresClusterStatus) {
+fn reconcile(cluster: &PostgresCluster, objects: &ObservedObjects) -> (ValidatedCluster, OperatorStatus) {
     let observed = observed_at(Timestamp::UNIX_EPOCH, cluster, objects);
     let valid = validate(&observed, &defaults()).cluster.unwrap();
     let inputs =
@@ -63,7 +60,7 @@ fn restarted(spec: &str) -> PostgresCluster {
     cluster
 }
 
-fn describe(status: &PostgresClusterStatus, type_: Kind) -> String {
+fn describe(status: &OperatorStatus, type_: Kind) -> String {
     let found = status.conditions.iter().find(|condition| condition.type_ == type_);
     found.map_or_default(|it| format!("{} {}: {}", it.status, it.reason, it.message))
 }

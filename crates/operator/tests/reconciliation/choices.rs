@@ -7,7 +7,7 @@ use crate::common::{
     rolled_out, with_spec,
 };
 use api::{
-    AgentRevision, Pinned, PostgresCluster, PostgresClusterStatus,
+    AgentRevision, OperatorStatus, Pinned, PostgresCluster, PostgresClusterStatus,
     health::Reason,
     names::labels::{IN_PLACE_RESTORE, RESTARTED_AT},
 };
@@ -79,7 +79,8 @@ fn reported(version: i32) -> PostgresClusterStatus {
         agent_image: "evil".to_owned(),
         ..Pinned::default()
     };
-    PostgresClusterStatus { pinned: Some(pinned), ..PostgresClusterStatus::default() }
+    let operator = OperatorStatus { pinned: Some(pinned), ..OperatorStatus::default() };
+    PostgresClusterStatus { operator, ..PostgresClusterStatus::default() }
 }
 
 #[test]

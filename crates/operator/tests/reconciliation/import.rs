@@ -1,6 +1,6 @@
 //! Tests what the operator decides and reports before, during and after an import.
 
-use api::{Phase, PostgresCluster, PostgresClusterStatus, names::labels};
+use api::{OperatorStatus, Phase, PostgresCluster, names::labels};
 use kube::ResourceExt as _;
 use operator::{
     build::volume_note, config::Defaults, dereference::objects::ObservedObjects, validate::validate,
@@ -44,7 +44,7 @@ fn made_with(spec: &str) -> ObservedObjects {
     ObservedObjects { claims: vec![parse(claim)], ..healthy() }
 }
 
-fn import_conditions(status: &PostgresClusterStatus) -> String {
+fn import_conditions(status: &OperatorStatus) -> String {
     let found = status.conditions.iter().filter(|it| it.type_.starts_with("Import"));
     found.map(|it| format!("{} {}", it.status, it.reason)).collect::<Vec<_>>().join(", ")
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{MemberSettings, PostgresCluster, PostgresClusterStatus, names};
+use api::{LeaderStatus, MemberSettings, PostgresCluster, PostgresClusterStatus, names};
 use jiff::Timestamp;
 use k8s_openapi::api::{apps::v1::StatefulSet, core::v1::Pod};
 use kube::ResourceExt as _;
@@ -112,9 +112,10 @@ impl Model {
         let desired = desired.ok_or(&validation.cluster).unwrap();
         let inputs =
             StatusInputs::new(&observed, &validation, Some(&desired), &ApplyOutcome::default(), None);
-        let PostgresClusterStatus { members, upgrade_report, backup, .. } = self.status().clone();
+        let LeaderStatus { members, upgrade_report, backup, .. } = self.status().leader.clone();
+        let leader = LeaderStatus { members, upgrade_report, backup, ..LeaderStatus::default() };
         self.cluster.status =
-            Some(PostgresClusterStatus { members, upgrade_report, backup, ..compute_status(&inputs) });
+            Some(PostgresClusterStatus { operator: compute_status(&inputs), leader, ..Default::default() });
         desired
     }
 
@@ -208,7 +209,7 @@ impl Model {
             .filter(|(pod, plan)| plan.electable && runs(pod) && !settings.handover_away.contains(*pod));
         let mut fit: BTreeSet<String> = fit.map(|(pod, _)| pod.clone()).collect();
         let is_led = runs(&self.leader);
-        self.cluster.status.as_mut().unwrap().members = parse(json!(reports));
+        self.cluster.status.as_mut().unwrap().leader.members = parse(json!(reports));
         if !is_led {
             return;
         }
@@ -244,7 +245,7 @@ impl Model {
 
     #[track_caller]
     fn assert_condition(&self, type_: &str, status: &str, words: &str) {
-        let found = self.status().conditions.iter().find(|it| it.type_ == type_).unwrap();
+        let found = self.status().operator.conditions.iter().find(|it| it.type_ == type_).unwrap();
         assert!(
             found.status == status && format!("{}: {}", found.reason, found.message).contains(words),
             "{found:?}"
@@ -253,7 +254,7 @@ impl Model {
 
     #[track_caller]
     fn assert_request(&self, name: &str, words: &str) {
-        let entry = &self.status().requests[name];
+        let entry = &self.status().operator.requests[name];
         assert!(format!("{:?}: {}", entry.reason, entry.message).contains(words), "{entry:?}");
     }
 }

@@ -60,7 +60,7 @@ fn found(folder: &Path) -> ValidatedCluster {
         agent_image: "evil".to_owned(),
         ..Pinned::default()
     };
-    cluster.status.as_mut().unwrap().pinned = Some(pinned);
+    cluster.status.as_mut().unwrap().operator.pinned = Some(pinned);
     let mut stateful_set: StatefulSet = read(&folder.join("statefulset.json"));
     stateful_set.spec.template = read(&folder.join("pod-template.json"));
     let observed = ObservedObjects {

@@ -97,7 +97,8 @@ impl Fixture {
             compute_status(&StatusInputs::new(&observed, &validation, Some(&desired), &applied, None));
         let [entry] = status.requests.values().collect::<Vec<_>>().try_into().unwrap();
         assert!(entry.reason == reason && entry.message.contains(words), "{entry:?}");
-        self.cluster.status = Some(status);
+        self.cluster.status =
+            Some(PostgresClusterStatus { operator: status, ..PostgresClusterStatus::default() });
         desired.members.clone()
     }
 
@@ -197,7 +198,7 @@ fn a_reclone_deletes_its_claim_after_the_member_has_left_and_never_another() {
     it.unconfirmed = Some(HeldMember { pod: "pg-2".to_owned(), why: "no answer".to_owned() });
     let waits = "pg-2 keeps its volume for now: no answer";
     it.expect(Reason::CopyNeeded, waits);
-    let conditions = &it.cluster.status.as_ref().unwrap().conditions;
+    let conditions = &it.cluster.status.as_ref().unwrap().operator.conditions;
     assert!(conditions.iter().any(|it| it.type_ == "Progressing" && it.message == waits), "{conditions:?}");
     it.unconfirmed = None;
     // The second round is that of an operator which crashed between the two deletions.

@@ -68,7 +68,7 @@ fn resolve(restore: &str, source: PostgresCluster) -> Result<Restore, String> {
 fn a_standby_site_is_restored_from_the_directory_of_the_active_site() {
     let mut source = site("Standby", "directory", json!("west-t02"));
     // This report is from its own time as the active site, and that directory may have abandoned commits.
-    source.status.as_mut().unwrap().backup = parse(json!({"clusterUid": "east"}));
+    source.status.as_mut().unwrap().leader.backup = parse(json!({"clusterUid": "east"}));
     let restore = resolve("{cluster: old}", source.clone()).unwrap();
     assert_eq!(restore.cluster_uid.as_deref(), Some("west-t02"));
     assert_eq!(restore.repository.as_deref(), Some("old/far"));

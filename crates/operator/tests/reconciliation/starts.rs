@@ -1,6 +1,6 @@
 //! Tests that an ordinary start or roll-out gets no advice for a fault, and that a fault during one does.
 
-use api::{Phase, PostgresCluster, PostgresClusterStatus};
+use api::{OperatorStatus, Phase, PostgresCluster};
 use k8s_openapi::api::core::v1::Pod;
 use kubernetes::nodes::{NodeFacts, NodeLookup};
 use operator::{
@@ -28,7 +28,7 @@ fn at(minute: u8, cluster: &PostgresCluster, objects: &ObservedObjects) -> Obser
     observed_at(format!("2026-01-01T00:{minute:02}:00Z").parse().unwrap(), cluster, objects)
 }
 
-fn status_at(minute: u8, cluster: &PostgresCluster, objects: &ObservedObjects) -> PostgresClusterStatus {
+fn status_at(minute: u8, cluster: &PostgresCluster, objects: &ObservedObjects) -> OperatorStatus {
     compute_status(&StatusInputs::of_observed(&at(minute, cluster, objects)))
 }
 
@@ -37,7 +37,7 @@ fn rolling(observed: &ObservedCluster) -> StatusInputs<'_> {
 }
 
 /// A cluster with the conditions and the phase of `last`, and these fields from the agents.
-fn after(last: &PostgresClusterStatus, spec: &str, mut of_agents: Value) -> PostgresCluster {
+fn after(last: &OperatorStatus, spec: &str, mut of_agents: Value) -> PostgresCluster {
     of_agents["conditions"] = json!(last.conditions);
     of_agents["phase"] = json!(last.phase);
     PostgresCluster { status: parse(of_agents), ..with_spec(&format!("{BACKUP}{spec}")) }

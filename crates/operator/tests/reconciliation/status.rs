@@ -7,7 +7,7 @@ use crate::common::{
     with_spec,
 };
 use crate::{obstacles::waiting_container, renewal, warnings::BACKUP};
-use api::{Phase, PostgresCluster, PostgresClusterStatus, health::Reason};
+use api::{OperatorStatus, Phase, PostgresCluster, PostgresClusterStatus, health::Reason};
 use jiff::Timestamp;
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::Condition};
 use kubernetes::{endpoint_slices::SliceState, record::RecordRead};
@@ -53,7 +53,7 @@ pub(crate) fn observe(cluster: &PostgresCluster, objects: &ObservedObjects) -> O
     observed_at(NOW.parse().unwrap(), cluster, objects)
 }
 
-pub(crate) fn status_of(cluster: &PostgresCluster, objects: &ObservedObjects) -> PostgresClusterStatus {
+pub(crate) fn status_of(cluster: &PostgresCluster, objects: &ObservedObjects) -> OperatorStatus {
     compute_status(&StatusInputs::of_observed(&observe(cluster, objects)))
 }
 
@@ -61,18 +61,13 @@ fn reporting(members: &Value) -> PostgresCluster {
     PostgresCluster { status: parse(json!({"members": members})), ..cluster(MINIMAL) }
 }
 
-fn find(status: &PostgresClusterStatus, type_: &str) -> Option<Condition> {
+fn find(status: &OperatorStatus, type_: &str) -> Option<Condition> {
     status.conditions.iter().find(|condition| condition.type_ == type_).cloned()
 }
 
 /// Asserts the status and reason of a condition, and returns its message.
 #[track_caller]
-pub(crate) fn assert_condition(
-    status: &PostgresClusterStatus,
-    type_: &str,
-    value: &str,
-    reason: &str,
-) -> String {
+pub(crate) fn assert_condition(status: &OperatorStatus, type_: &str, value: &str, reason: &str) -> String {
     let condition = find(status, type_).unwrap();
     assert_eq!((&*condition.status, &*condition.reason), (value, reason), "{}", condition.message);
     condition.message
@@ -85,7 +80,7 @@ fn a_cluster_whose_restore_was_skipped_is_not_shown_as_healthy() {
 }
 
 /// The conditions that Helm and Flux read before `Ready`, each with its reason.
-fn summary(status: &PostgresClusterStatus) -> String {
+fn summary(status: &OperatorStatus) -> String {
     let found = ["Stalled", "Reconciling"].into_iter().filter_map(|type_| find(status, type_));
     found.flat_map(|it| [it.type_, it.reason]).collect::<Vec<_>>().join(" ")
 }
@@ -128,10 +123,6 @@ fn a_healthy_cluster_is_ready() {
     assert_eq!((status.phase, status.ready_instances), (Some(Phase::Healthy), Some(3)));
     assert_eq!(status.system_identifier.as_deref(), Some("7345000000000000001"));
     assert_eq!(status.electorates[0].members, ["pg-1", "pg-2"]);
-    assert!(
-        status.master.is_none() && status.epoch.is_none() && status.members.is_empty(),
-        "the leading agent writes these fields (K19)"
-    );
 }
 
 #[test]
@@ -173,7 +164,7 @@ fn writes_are_unknown_while_kubernetes_and_the_probe_disagree_about_the_leader()
     }
 }
 
-fn status_with_problem(member: &str, epoch: u64, code: &str) -> PostgresClusterStatus {
+fn status_with_problem(member: &str, epoch: u64, code: &str) -> OperatorStatus {
     let members = json!([{"name": member, "problem": "it is so", "problemCode": code}]);
     let status = parse(json!({"epoch": epoch, "members": members}));
     status_of(&PostgresCluster { status, ..cluster(MINIMAL) }, &healthy())
@@ -267,11 +258,11 @@ fn l2_a_status_that_says_nothing_new_is_not_written() {
     let mut cluster = with_spec("");
     let first = status_of(&cluster, &healthy());
     assert!(differs(None, &first));
-    let mut there = first.clone();
-    there.master = Some("pg-0".to_owned());
-    there.epoch = Some(3);
-    there.databases = vec![api::databases::Applied::default()];
-    there.roles_without_resource = vec!["orders".to_owned()];
+    let mut there = PostgresClusterStatus { operator: first, ..PostgresClusterStatus::default() };
+    there.leader.master = Some("pg-0".to_owned());
+    there.leader.epoch = Some(3);
+    there.leader.databases = vec![api::databases::Applied::default()];
+    there.leader.roles_without_resource = vec!["orders".to_owned()];
     cluster.status = Some(there);
     let again = status_of(&cluster, &healthy());
     assert!(!differs(cluster.status.as_ref(), &again));

@@ -58,7 +58,7 @@ pub(super) fn oldest_backup(repository: &RepositoryStatus) -> Option<Timestamp> 
 /// Whether `time` precedes both this PostgresCluster and the backups of its directory. The members of a site find
 /// its earlier directories themselves.
 pub(super) fn precedes_present(cluster: &PostgresCluster, time: Timestamp) -> bool {
-    let mut reports = cluster.status.iter().flat_map(|it| &it.backup).flat_map(|it| &it.repositories);
+    let mut reports = cluster.status.iter().flat_map(|it| &it.leader.backup).flat_map(|it| &it.repositories);
     cluster.spec.site.is_none()
         && cluster.metadata.creation_timestamp.as_ref().is_some_and(|created| time < created.0)
         && !reports.any(|report| oldest_backup(report).is_some_and(|from| from <= time))

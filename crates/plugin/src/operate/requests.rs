@@ -21,7 +21,7 @@ pub(crate) async fn switch_over(connection: &Connection, arguments: &cli::Switch
     let epoch = current_epoch(&cluster.object)?;
     if let Some(to) = &arguments.to {
         ensure_known("member", to, &members::names(&cluster.object))?;
-        let leader = cluster.object.status.as_ref().and_then(|status| status.master.as_ref());
+        let leader = cluster.object.status.as_ref().and_then(|status| status.leader.master.as_ref());
         ensure!(leader != Some(to), "{to} is the leader already; name a standby, or leave out --to");
     }
     let may_lead =
@@ -120,12 +120,12 @@ pub(crate) async fn promote(connection: &Connection, arguments: &cli::MemberOper
 pub(super) fn current_epoch(cluster: &PostgresCluster) -> Result<u64> {
     let name = cluster.name_any();
     ensure_operated(cluster)?;
-    let epoch = cluster.status.as_ref().and_then(|status| u64::try_from(status.epoch?).ok());
+    let epoch = cluster.status.as_ref().and_then(|status| u64::try_from(status.leader.epoch?).ok());
     epoch.with_context(|| format!("{name} has had no leader yet; `kubectl matriarch status {name}` says why"))
 }
 
 pub(super) fn new_leader(cluster: &PostgresCluster, old_epoch: u64) -> Progress {
-    match cluster.status.as_ref().and_then(|status| status.master.as_ref()) {
+    match cluster.status.as_ref().and_then(|status| status.leader.master.as_ref()) {
         Some(leader) if current_epoch(cluster).is_ok_and(|epoch| epoch > old_epoch) => {
             when_ready(cluster, format!("{leader} is the leader and accepts writes"))
         }
@@ -199,7 +199,12 @@ pub(super) async fn send_and_follow<R: Request>(
 async fn withdraw<R: Request>(cluster: &Cluster) -> Result<()> {
     cluster.patch(R::withdrawal()).await?;
     for _ in 0..120 {
-        if !cluster.reread().await?.status.is_some_and(|status| status.requests.contains_key(R::NAME)) {
+        if !cluster
+            .reread()
+            .await?
+            .status
+            .is_some_and(|status| status.operator.requests.contains_key(R::NAME))
+        {
             return Ok(());
         }
         tokio::time::sleep(std::time::Duration::from_millis(250)).await;

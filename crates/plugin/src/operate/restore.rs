@@ -119,7 +119,7 @@ fn manifest(original: &PostgresCluster, mut spec: Value, name: &str, source: Res
         spec["durability"]["whenShort"] = json!(durability.when_short());
     }
     // The operator's default may be a newer major version by now.
-    if let Some(pinned) = original.status.as_ref().and_then(|status| status.pinned.as_ref()) {
+    if let Some(pinned) = original.status.as_ref().and_then(|status| status.operator.pinned.as_ref()) {
         spec["version"] = json!(pinned.version);
     }
     spec["bootstrap"]["restore"] = json!(Restore { cluster: Some(original.name_any()), ..source });

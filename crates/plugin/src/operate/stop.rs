@@ -23,8 +23,8 @@ pub(crate) async fn stop(connection: &Connection, arguments: &cli::Operation) ->
     }
     follow("the stop", arguments.waiting, async || {
         let (now, pods) = (cluster.reread().await?, cluster.pods().await?);
-        let is_stopped =
-            pods.is_empty() && now.status.as_ref().is_some_and(|it| it.phase == Some(Phase::Stopped));
+        let is_stopped = pods.is_empty()
+            && now.status.as_ref().is_some_and(|it| it.operator.phase == Some(Phase::Stopped));
         Ok(match obstacle(&now, 0) {
             Some(obstacle) => obstacle,
             None if is_stopped => Progress::Done(format!("{} is stopped; its volumes stay", now.name_any())),

@@ -140,7 +140,7 @@ pub(super) async fn former_image(cluster: &Cluster) -> Result<Option<String>> {
     let image = of_default_pool.find_map(|pod| members::image(pod, names::CONTAINER)).context(
         "no pod shows the image from before the upgrade; set spec.version and spec.image back yourself",
     )?;
-    let default = cluster.object.status.as_ref().and_then(|it| it.pinned.as_ref()?.image.as_deref());
+    let default = cluster.object.status.as_ref().and_then(|it| it.operator.pinned.as_ref()?.image.as_deref());
     Ok((default != Some(image)).then(|| image.to_owned()))
 }
 
@@ -151,11 +151,11 @@ pub(super) fn pending_target(cluster: &PostgresCluster) -> Option<i32> {
 }
 
 fn running_version(cluster: &PostgresCluster) -> Option<i32> {
-    Some(cluster.status.as_ref()?.pinned.as_ref()?.version)
+    Some(cluster.status.as_ref()?.operator.pinned.as_ref()?.version)
 }
 
 fn status(cluster: &PostgresCluster) -> Option<&UpgradeStatus> {
-    cluster.status.as_ref()?.upgrade.as_ref()
+    cluster.status.as_ref()?.operator.upgrade.as_ref()
 }
 
 fn has_begun(step: UpgradeStep) -> bool {

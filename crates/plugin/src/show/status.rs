@@ -126,7 +126,7 @@ impl Overview {
             Member::new(cluster, name, pod, agents, leader.as_deref())
         };
         let members: Vec<Member> = names.into_iter().map(member).collect();
-        let repositories = status.backup.iter().flat_map(|it| &it.repositories).map(|it| Repository {
+        let repositories = status.leader.backup.iter().flat_map(|it| &it.repositories).map(|it| Repository {
             name: it.name.clone(),
             last_backup: it.last_backup.as_ref().map(|last| last.finished_at.0),
             restorable_from: it.restorable_from.as_ref().map(|time| time.0),
@@ -137,15 +137,15 @@ impl Overview {
         Self {
             name: cluster.name_any(),
             namespace: cluster.namespace().unwrap_or_default(),
-            phase: status.phase,
+            phase: status.operator.phase,
             stale: why_stale.is_some(),
             findings: findings::find(cluster, &members, pods, agents, why_stale),
             leader,
             members,
             repositories: repositories.collect(),
-            last_failover: status.last_failover,
-            logical_slots: status.logical_slots,
-            upgrade: status.upgrade,
+            last_failover: status.leader.last_failover,
+            logical_slots: status.leader.logical_slots,
+            upgrade: status.operator.upgrade,
             import: import::current(cluster).cloned(),
             site: site::SiteOverview::of(cluster),
             has_backup_spec: cluster.spec.backup.is_some(),

@@ -92,10 +92,11 @@ async fn form(world: &OperatorWorld, name: String, instances: u32) -> Result<()>
 }
 
 fn is_healthy(status: &PostgresClusterStatus, instances: u32) -> bool {
-    let standbys = status.electorates.last().map(|electorate| electorate.members.len());
+    let standbys = status.operator.electorates.last().map(|electorate| electorate.members.len());
     let complete = standbys.and_then(|count| u32::try_from(count + 1).ok()) == Some(instances);
-    let ready = status.ready_instances.and_then(|count| u32::try_from(count).ok()) == Some(instances);
-    complete && ready && status.master.is_some() && status.phase == Some(Phase::Healthy)
+    let ready =
+        status.operator.ready_instances.and_then(|count| u32::try_from(count).ok()) == Some(instances);
+    complete && ready && status.leader.master.is_some() && status.operator.phase == Some(Phase::Healthy)
 }
 
 async fn renew(world: &OperatorWorld, name: &str, first: Duration) {

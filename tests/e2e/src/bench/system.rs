@@ -180,7 +180,7 @@ impl System for Matriarch {
             if durability.mode == DurabilityMode::Quorum {
                 return Ok(Ok(None));
             }
-            let failover = cluster.status.and_then(|status| status.last_failover);
+            let failover = cluster.status.and_then(|status| status.leader.last_failover);
             // `failover.at` has only whole seconds, so it can be up to one second too early.
             let new = failover.as_ref().filter(|failover| {
                 u64::try_from(failover.at.0.as_microsecond()).is_ok_and(|at| at + 1_000_000 > since)

@@ -57,7 +57,8 @@ pub(super) async fn revert(world: &E2eWorld, asked: &RequestedChange) -> Result<
     wait::until("the operator has nothing left to do", HEAL_TIMEOUT, async || {
         let found = resources.get(&asked.cluster).await?;
         let status = found.status.unwrap_or_default();
-        let progressing = status.conditions.iter().find(|condition| condition.type_ == Kind::Progressing);
+        let progressing =
+            status.operator.conditions.iter().find(|condition| condition.type_ == Kind::Progressing);
         let settled = progressing.is_some_and(|progressing| {
             progressing.reason == Reason::Settled
                 && progressing.observed_generation == found.metadata.generation

@@ -24,8 +24,8 @@ pub(super) enum Observation {
 
 impl Observation {
     pub(super) fn of(status: &PostgresClusterStatus, has_written: bool) -> Self {
-        let ready = status.conditions.iter().find(|it| it.type_ == Kind::Ready);
-        let (Some(phase), Some(ready)) = (status.phase, ready) else { return Self::Unknown };
+        let ready = status.operator.conditions.iter().find(|it| it.type_ == Kind::Ready);
+        let (Some(phase), Some(ready)) = (status.operator.phase, ready) else { return Self::Unknown };
         let promises = phase == Phase::Healthy || ready.status == "True";
         // A skipped restore objects to the data, and says that the cluster goes on.
         let denies = matches!(phase, Phase::NoMaster | Phase::FailingOver | Phase::Stopped)

@@ -130,7 +130,7 @@ impl Clients {
         let status = object.status.unwrap_or_default();
         for route in &routes {
             let is_served = writers.iter().any(|it| it.route == *route && !it.is_old());
-            if !is_served && status.master.is_some() {
+            if !is_served && status.leader.master.is_some() {
                 let writer = Writer::start(world, cluster, route, node).await?;
                 self.writers.borrow_mut().push(Rc::new(writer));
             }

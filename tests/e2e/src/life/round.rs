@@ -113,8 +113,8 @@ async fn is_settled(life: &Life<'_>) -> Result<bool> {
     let cluster = life.world.api::<PostgresCluster>(&life.cluster().namespace).get(CLUSTER).await?;
     let generation = cluster.metadata.generation;
     let status = cluster.status.unwrap_or_default();
-    Ok(status.phase == Some(api::Phase::Healthy)
-        && status.conditions.iter().any(|it| {
+    Ok(status.operator.phase == Some(api::Phase::Healthy)
+        && status.operator.conditions.iter().any(|it| {
             it.type_ == Kind::Progressing
                 && it.reason == Reason::Settled
                 && it.observed_generation == generation

@@ -159,7 +159,7 @@ async fn begin_restore(
     options: &Value,
 ) -> Result<Cluster> {
     let clusters = world.api::<PostgresCluster>(&original.namespace);
-    let status = clusters.get(&original.name).await?.status.and_then(|status| status.backup);
+    let status = clusters.get(&original.name).await?.status.and_then(|status| status.leader.backup);
     let uid = status.context("the original has no backup")?.cluster_uid;
     let mut restore = json!({"repository": repository["name"], "clusterUid": uid});
     merge(&mut restore, options);
@@ -218,9 +218,9 @@ async fn wait_for_backup_within(
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
     wait::until(&format!("{} is backed up", cluster.name), timeout, async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();
-        let condition = status.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
+        let condition = status.operator.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
         let healthy = condition.is_some_and(|it| it.status == "True");
-        Ok(status.backup.clone().filter(|_| healthy).ok_or_else(|| format!("{condition:?}")))
+        Ok(status.leader.backup.clone().filter(|_| healthy).ok_or_else(|| format!("{condition:?}")))
     })
     .await
 }

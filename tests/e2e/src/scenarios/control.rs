@@ -52,7 +52,7 @@ pub(crate) async fn kubelet_frozen(world: &E2eWorld) -> Result<()> {
     Fault::KubeletFrozen.inject(world, &cluster, before.leader_pod()?).await?;
     let message = wait::until("Ready is Unknown", HEAL_TIMEOUT, async || {
         let seen = cluster.snapshot(world).await?;
-        let mut conditions = seen.status().into_iter().flat_map(|it| &it.conditions);
+        let mut conditions = seen.status().into_iter().flat_map(|it| &it.operator.conditions);
         let ready = conditions.find(|it| it.type_ == "Ready" && it.status == "Unknown");
         Ok(ready.map(|it| it.message.clone()).ok_or_else(|| seen.to_string()))
     })

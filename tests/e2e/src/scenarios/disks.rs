@@ -124,5 +124,5 @@ impl<'a> DiskTrial<'a> {
 }
 
 fn is_healthy(seen: &ClusterSnapshot) -> bool {
-    seen.status().is_some_and(|status| status.phase == Some(api::Phase::Healthy))
+    seen.status().is_some_and(|status| status.operator.phase == Some(api::Phase::Healthy))
 }

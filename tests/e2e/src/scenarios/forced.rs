@@ -146,7 +146,7 @@ async fn start_client_beside(world: &E2eWorld, cluster: &Cluster, member: &Membe
 /// Returns the data loss caused by a forced promotion, if both the status and the record report it.
 fn data_loss(seen: &ClusterSnapshot) -> Option<LastDataLoss> {
     let recorded = seen.record.as_ref()?.data_loss.as_ref()?;
-    let reported = seen.status()?.last_data_loss.clone()?;
+    let reported = seen.status()?.operator.last_data_loss.clone()?;
     (u64::try_from(reported.epoch).ok() == Some(recorded.epoch.0)).then_some(reported)
 }
 

@@ -126,7 +126,9 @@ pub(crate) async fn refused(world: &E2eWorld) -> Result<()> {
     // The rules on fixed fields read the operator's part of the status, which can lag behind the members' part.
     let are_fixed = |seen: &ClusterSnapshot| {
         let status = seen.cluster.as_ref().and_then(|cluster| cluster.status.as_ref());
-        status.is_some_and(|status| status.system_identifier.is_some() && status.correctable.is_empty())
+        status.is_some_and(|status| {
+            status.operator.system_identifier.is_some() && status.operator.correctable.is_empty()
+        })
     };
     cluster.wait_until(world, "no field is correctable", FORM_TIMEOUT, are_fixed).await?;
     let objects = clusters(world, &cluster.namespace);

@@ -33,7 +33,7 @@ pub(crate) async fn scaling(world: &E2eWorld) -> Result<()> {
     let fourth = names::pod(&cluster.name, 3);
     cluster.patch(world, &priority(&fourth, &json!(10))).await?;
     let is_observed = |seen: &ClusterSnapshot| {
-        let observed = seen.status().and_then(|status| status.observed_generation);
+        let observed = seen.status().and_then(|status| status.operator.observed_generation);
         seen.cluster.as_ref().is_some_and(|cluster| cluster.metadata.generation == observed)
     };
     cluster.wait_until(world, "the operator has observed the priority", HEAL_TIMEOUT, is_observed).await?;
@@ -75,7 +75,7 @@ pub(crate) async fn stop_and_start(world: &E2eWorld, when_short: Option<&str>) -
     request_instances(world, &cluster, 0).await?;
     expect_condition(world, &cluster, Kind::Ready, "False", "spec.instances is 0").await?;
     let seen = cluster.snapshot(world).await?;
-    let master = seen.status().and_then(|status| status.master.as_ref());
+    let master = seen.status().and_then(|status| status.leader.master.as_ref());
     ensure!(master.is_none(), "the status of a stopped cluster names a primary: {seen}");
     let leader = seen.record.as_ref().and_then(|record| record.leader.as_ref());
     ensure!(
@@ -121,9 +121,9 @@ async fn wait_until_all_stream(world: &E2eWorld, cluster: &Cluster, standbys: us
         let seen = cluster.snapshot(world).await?;
         let status = seen.status().cloned().unwrap_or_default();
         let electors: BTreeSet<&String> =
-            status.electorates.iter().flat_map(|electorate| &electorate.members).collect();
+            status.operator.electorates.iter().flat_map(|electorate| &electorate.members).collect();
         let streams = |name: &&String| {
-            status.members.iter().any(|member| member.name == **name && member.streaming == Some(true))
+            status.leader.members.iter().any(|member| member.name == **name && member.streaming == Some(true))
         };
         let silent: Vec<&&String> = electors.iter().filter(|name| !streams(name)).collect();
         wait::when(electors.len() == standbys && silent.is_empty(), || {

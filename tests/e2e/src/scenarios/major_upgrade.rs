@@ -116,8 +116,9 @@ pub(crate) async fn wait_for_step(
     let (mut shown, mut changed, mut step_began) = (None, Instant::now(), Timestamp::now());
     loop {
         let object = world.api::<PostgresCluster>(&cluster.namespace).get(&cluster.name).await?;
-        let status = object.status.filter(|it| it.observed_generation == object.metadata.generation);
-        let upgrade = status.and_then(|it| it.upgrade).filter(|it| Some(it.to) == object.spec.version);
+        let status = object.status.filter(|it| it.operator.observed_generation == object.metadata.generation);
+        let upgrade =
+            status.and_then(|it| it.operator.upgrade).filter(|it| Some(it.to) == object.spec.version);
         let has_ended = upgrade.as_ref().is_some_and(|it| it.step != wanted && is_final(it));
         if has_ended || changed.elapsed() > HEAL_TIMEOUT {
             diagnose::explain(world, &(step_began..Timestamp::now())).await;

@@ -108,7 +108,7 @@ pub(crate) async fn asynchronous(world: &E2eWorld) -> Result<()> {
     let (found, lost) = client.finish_counting(world, &cluster).await?;
     let failover = wait::until("status.lastFailover names the new leader", HEAL_TIMEOUT, async || {
         let seen = cluster.snapshot(world).await?;
-        Ok(match seen.status().and_then(|status| status.last_failover.clone()) {
+        Ok(match seen.status().and_then(|status| status.leader.last_failover.clone()) {
             Some(it) if Some(it.to.as_str()) == after.leader() => Ok(it),
             other => Err(format!("{other:?}")),
         })

@@ -64,7 +64,8 @@ pub(crate) async fn create_many(world: &E2eWorld) -> Result<()> {
     for (type_, target) in [("Ready", 5), ("SpecValid", 120)] {
         wait::until("every cluster has the condition", FORM_TIMEOUT, async || {
             let all = world.api::<PostgresCluster>(&namespace).list(&ListParams::default()).await?;
-            let conditions = all.into_iter().filter_map(|it| it.status).flat_map(|status| status.conditions);
+            let conditions =
+                all.into_iter().filter_map(|it| it.status).flat_map(|status| status.operator.conditions);
             let count = conditions.filter(|condition| condition.type_ == type_).count();
             wait::when(count == CLUSTERS, || format!("{count} have {type_}"))
         })

@@ -47,7 +47,8 @@ pub(crate) async fn switchover_waits(world: &E2eWorld) -> Result<()> {
     cluster.patch(world, &Switchover::withdrawal()).await?;
     // The leader reports the lag only for as long as it has the request.
     let is_forgotten = |seen: &ClusterSnapshot| {
-        seen.status().is_some_and(|status| !status.members.iter().any(|member| member.lags_for_switchover))
+        seen.status()
+            .is_some_and(|status| !status.leader.members.iter().any(|member| member.lags_for_switchover))
     };
     let seen =
         cluster.wait_until(world, "the leader forgets the request", HEAL_TIMEOUT, is_forgotten).await?;
@@ -87,8 +88,9 @@ pub(crate) async fn reclone(world: &E2eWorld) -> Result<()> {
 
     // A GitOps tool may bring the annotation back after it was removed.
     cluster.patch(world, &Reclone::withdrawal()).await?;
-    let is_gone =
-        |seen: &ClusterSnapshot| seen.status().is_some_and(|it| !it.requests.contains_key(Reclone::NAME));
+    let is_gone = |seen: &ClusterSnapshot| {
+        seen.status().is_some_and(|it| !it.operator.requests.contains_key(Reclone::NAME))
+    };
     cluster.wait_until(world, "the entry is gone", HEAL_TIMEOUT, is_gone).await?;
     cluster.patch(world, &request.patch()).await?;
     wait_for_reason::<Reclone>(world, &cluster, RequestReason::OtherClaim).await?;

@@ -162,7 +162,7 @@ async fn wait_until_unmentioned(world: &E2eWorld, cluster: &Cluster, parameter: 
 }
 
 fn conditions(seen: &ClusterSnapshot) -> Vec<String> {
-    let conditions = seen.status().into_iter().flat_map(|status| &status.conditions);
+    let conditions = seen.status().into_iter().flat_map(|status| &status.operator.conditions);
     conditions.map(|it| format!("{}={} {}: {}", it.type_, it.status, it.reason, it.message)).collect()
 }
 

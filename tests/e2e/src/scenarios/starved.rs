@@ -77,8 +77,12 @@ pub(crate) async fn starve_pods(world: &E2eWorld) -> Result<()> {
     let after = judge::wait_for_one_primary(world, &cluster, &client, 3, HEAL_TIMEOUT).await?;
     world.say(format!("healthy after {:.1} s; switchover: {switchover}; {after}", took.as_secs_f64()));
     let request = backups.get(BACKUP).await?.uid();
-    let repositories =
-        after.status().and_then(|it| it.backup.as_ref()).context("no backup status")?.repositories.iter();
+    let repositories = after
+        .status()
+        .and_then(|it| it.leader.backup.as_ref())
+        .context("no backup status")?
+        .repositories
+        .iter();
     let made =
         repositories.flat_map(|it| it.backups.iter().flatten()).filter(|it| it.request == request).count();
     ensure!(made == 1, "one request has made {made} backups");

@@ -74,7 +74,7 @@ async fn long_a_manifest_that_differs_from_the_volumes_can_be_corrected() {
     world.edit("pg", json!({"version": 18})).await;
     world.wait_for_condition("pg", "SpecValid", "True", &["another bootstrap.init"]).await;
     world.edit("pg", json!({"storage": {"storageClass": null}, "bootstrap": null})).await;
-    assert_eq!(world.wait_until_healthy("pg").await.status.unwrap().correctable, []);
+    assert_eq!(world.wait_until_healthy("pg").await.status.unwrap().operator.correctable, []);
     assert_refused(&world, json!({"bootstrap": {"init": {"owner": "other"}}}), "spec.bootstrap").await;
 }
 

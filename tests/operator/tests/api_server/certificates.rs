@@ -26,7 +26,7 @@ async fn first_condition(world: &OperatorWorld, spec: Value) -> String {
     let mut versions = pin!(clusters.watch(&watch, &created).await.unwrap());
     while let Some(event) = versions.try_next().await.unwrap() {
         let WatchEvent::Modified(PostgresCluster { status: Some(status), .. }) = event else { continue };
-        if let Some(first) = status.conditions.iter().find(|it| it.type_ == "CertificatesValid") {
+        if let Some(first) = status.operator.conditions.iter().find(|it| it.type_ == "CertificatesValid") {
             return format!("{}: {}", first.status, first.message);
         }
     }

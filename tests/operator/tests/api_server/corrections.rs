@@ -84,9 +84,9 @@ async fn everything_may_be_corrected_until_there_is_data() {
     })
     .await;
     let status = cluster.status.unwrap();
-    let pinned = status.pinned.unwrap();
+    let pinned = status.operator.pinned.unwrap();
     assert_eq!((pinned.version, pinned.image.as_deref()), (18, Some("registry.test/postgres:18.1")), "K24");
-    assert!(status.system_identifier.is_some());
+    assert!(status.operator.system_identifier.is_some());
     for (edit, refusal) in [
         (json!({"version": 17}), "spec.version"),
         (json!({"bootstrap": {"init": {"locale": "C.UTF-8"}}}), "spec.bootstrap"),
@@ -109,7 +109,7 @@ async fn a_restore_may_be_corrected_until_it_has_succeeded() {
     let (cluster, stale) = (world.cluster("pg").await, json!({"systemIdentifier": "1"}));
     world.calls.apply_status(FieldManager::OPERATOR_STATUS, &cluster, &stale).await.unwrap();
     wait::until("a status without data", async || {
-        world.status("pg").await.system_identifier.map_or(Ok(()), Err)
+        world.status("pg").await.operator.system_identifier.map_or(Ok(()), Err)
     })
     .await;
 

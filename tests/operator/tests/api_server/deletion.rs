@@ -139,7 +139,7 @@ async fn k15_what_was_retained_is_adopted() {
     assert_eq!(is.lease_uid(), was.lease_uid(), "the record itself");
     assert_eq!(is.record().epoch.0, was.record().epoch.0 + 1);
     assert_eq!(credentials(&world).await, kept);
-    assert_eq!(second.status.unwrap().system_identifier.as_deref(), Some("7000000000000000001"));
+    assert_eq!(second.status.unwrap().operator.system_identifier.as_deref(), Some("7000000000000000001"));
 }
 
 #[tokio::test]
@@ -152,7 +152,7 @@ async fn k15_volumes_without_a_record_are_reported_and_not_initialized() {
     world.delete(&world::LEASE, "pg").await;
     world.create("pg", spec_with_instances(2)).await;
     world.wait_for_condition("pg", "Ready", "False", &["RecordLost", "nothing is initialised"]).await;
-    assert_eq!(world.status("pg").await.phase, Some(api::Phase::NoMaster));
+    assert_eq!(world.status("pg").await.operator.phase, Some(api::Phase::NoMaster));
     world.assert_record_stays_missing("pg", Duration::from_secs(6)).await;
 }
 

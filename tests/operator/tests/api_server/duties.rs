@@ -156,7 +156,7 @@ async fn objects_that_a_refused_spec_keeps_away_are_named() {
     world.wait_for_condition("pg", "SpecValid", "False", &["Refused"]).await;
     world.delete(&SERVICE, "pg-pgwrite").await;
     world.wait_for_condition("pg", "Ready", "False", &["Service pg-pgwrite", "SpecValid"]).await;
-    assert_eq!(world.status("pg").await.phase, Some(api::Phase::Degraded));
+    assert_eq!(world.status("pg").await.operator.phase, Some(api::Phase::Degraded));
     world.delete(&ROLE_BINDING, "pg-member").await;
     world.delete(&STATEFUL_SET, "pg").await;
     world.wait_for_condition("pg", "Ready", "False", &["RoleBinding pg-member", "StatefulSet pg"]).await;

@@ -69,7 +69,7 @@ async fn a_cluster_is_done_when_it_is_as_its_spec_says() {
     let _operator = TestOperator::start(&world).await;
     let _agents = FakeAgents::start(&world, "pg");
     assert_eq!(final_verdict(&world).await, DONE);
-    assert_eq!(world.status("pg").await.ready_instances, Some(3));
+    assert_eq!(world.status("pg").await.operator.ready_instances, Some(3));
 
     world.edit("pg", json!({"podTemplate": {"spec": {"hostPID": true}}})).await;
     assert_eq!(final_verdict(&world).await, FAILED);
@@ -110,7 +110,7 @@ async fn helm_waits_for_an_operator_that_is_late() {
     let _agents = FakeAgents::start(&world, "pg");
     let later = install("60s").await;
     assert!(later.status.success(), "{later:?}");
-    assert_eq!(world.status("pg").await.ready_instances, Some(3));
+    assert_eq!(world.status("pg").await.operator.ready_instances, Some(3));
 }
 
 #[tokio::test]

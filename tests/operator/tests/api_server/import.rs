@@ -101,6 +101,9 @@ async fn long_an_import_is_corrected_retried_and_removed() {
     world.wait_for_condition("pg", "ImportSkipped", "True", &["ChangedLater"]).await;
     world.edit("pg", import(&Value::Null)).await;
     let status = world.wait_until_healthy("pg").await.status.unwrap();
-    assert!(status.import.is_some() && !status.conditions.iter().any(|it| it.type_.starts_with("Import")));
+    assert!(
+        status.import.is_some()
+            && !status.operator.conditions.iter().any(|it| it.type_.starts_with("Import"))
+    );
     assert_eq!(world.object_uid(&world::POD, "pg-0").await, pod);
 }

@@ -28,7 +28,7 @@ fn request() -> Value {
 async fn wait_for_step(world: &OperatorWorld, step: Step) -> UpgradeStatus {
     wait::until_within(3 * wait::TIMEOUT, &format!("the step {step:?}"), async || {
         let status = world.status("pg").await;
-        status.upgrade.clone().filter(|it| it.step == step).ok_or_else(|| format!("{status:?}"))
+        status.operator.upgrade.clone().filter(|it| it.step == step).ok_or_else(|| format!("{status:?}"))
     })
     .await
 }
@@ -89,7 +89,7 @@ async fn begin(world: &OperatorWorld, agents: FakeAgents) {
 
 async fn assert_pause(world: &OperatorWorld, step: Step) {
     assert!(wait_for_step(world, step).await.command.unwrap().ends_with(NEW));
-    assert_eq!(world.status("pg").await.phase, Some(Phase::Updating));
+    assert_eq!(world.status("pg").await.operator.phase, Some(Phase::Updating));
     assert_eq!(world.condition("pg", "Ready").await.1, "Upgrading");
 }
 
@@ -147,7 +147,7 @@ async fn long_the_pause_ends_despite_a_refused_spec_and_a_crash_after_each_write
     .await;
     let _operator = TestOperator::start(&world).await;
     assert_pause(&world, Step::Starting).await;
-    assert_eq!(world.status("pg").await.pinned.unwrap().version, 18);
+    assert_eq!(world.status("pg").await.operator.pinned.unwrap().version, 18);
     let template = async || world.get(&world::STATEFUL_SET, "pg").await.unwrap()["spec"]["template"].clone();
     let patched = template().await;
 
@@ -177,7 +177,7 @@ async fn long_only_a_cancellation_reaches_the_members_during_the_pause() {
     wait_for_settings(&world, "the parameter", |it| !it.postgres.parameters.is_empty()).await;
     let _agents = FakeAgents::start(&world, "pg");
     wait_until_only(&world, OLD).await;
-    assert_eq!(world.status("pg").await.upgrade, None);
+    assert_eq!(world.status("pg").await.operator.upgrade, None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -240,10 +240,10 @@ async fn the_smallest_cluster_has_every_object() {
     assert_eq!(cluster.spec.instances, 3, "the default of the schema");
     assert_eq!(cluster.finalizers(), [names::FINALIZER]);
     let status = cluster.status.unwrap();
-    assert_eq!((status.master.as_deref(), status.epoch), (Some("pg-0"), Some(1)));
-    assert_eq!((status.instances, status.ready_instances), (Some(3), Some(3)));
-    assert_eq!(status.selector, Some(names::labels::pool_selector_text("pg", "default")));
-    let pinned = status.pinned.unwrap();
+    assert_eq!((status.leader.master.as_deref(), status.leader.epoch), (Some("pg-0"), Some(1)));
+    assert_eq!((status.operator.instances, status.operator.ready_instances), (Some(3), Some(3)));
+    assert_eq!(status.operator.selector, Some(names::labels::pool_selector_text("pg", "default")));
+    let pinned = status.operator.pinned.unwrap();
     assert_eq!((pinned.version, pinned.image.as_deref()), (17, Some("registry.test/postgres:17.6")));
     for (type_, is) in
         [("Ready", "True"), ("Progressing", "False"), ("Degraded", "False"), ("SpecValid", "True")]

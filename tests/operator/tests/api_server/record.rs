@@ -23,7 +23,7 @@ async fn a_lost_record_is_reported_and_never_created_anew() {
     drop(agents);
     world.delete(&world::LEASE, "pg").await;
     world.wait_for_condition("pg", "Ready", "Unknown", &["RecordLost", "volumes exist"]).await;
-    assert_eq!(world.status("pg").await.phase, Some(api::Phase::Degraded));
+    assert_eq!(world.status("pg").await.operator.phase, Some(api::Phase::Degraded));
     world.assert_record_stays_missing("pg", OBSERVATION_TIME).await;
 
     // A new operator does not create the record either, even when only the volumes are left.

@@ -52,7 +52,7 @@ async fn a_switchover_is_withdrawn_despite_a_refused_spec_and_runs_while_the_ope
     world.merge(&world::CLUSTER, "pg", &withdrawal).await;
     wait_for_event(&world, "RequestWithdrawn").await;
     assert_eq!(world.condition("pg", "SpecValid").await.0, "False");
-    assert!(!is_passed_on(&world).await && world.status("pg").await.requests.is_empty());
+    assert!(!is_passed_on(&world).await && world.status("pg").await.operator.requests.is_empty());
 
     world.merge(&world::CLUSTER, "pg", &request.patch()).await;
     wait_for_reason(&world, RequestReason::Blocked).await;
@@ -61,7 +61,7 @@ async fn a_switchover_is_withdrawn_despite_a_refused_spec_and_runs_while_the_ope
     operator.kill();
     let _agents = FakeAgents::start(&world, "pg");
     wait::until("pg-2 leads", async || {
-        let master = world.status("pg").await.master;
+        let master = world.status("pg").await.leader.master;
         if master.as_deref() == Some("pg-2") { Ok(()) } else { Err(master) }
     })
     .await;
@@ -69,7 +69,7 @@ async fn a_switchover_is_withdrawn_despite_a_refused_spec_and_runs_while_the_ope
     wait_for_reason(&world, RequestReason::Completed).await;
     wait_for_event(&world, "RequestDone").await;
     assert!(!is_passed_on(&world).await);
-    assert_eq!(world.status("pg").await.epoch, Some(2));
+    assert_eq!(world.status("pg").await.leader.epoch, Some(2));
 }
 
 #[tokio::test]
@@ -86,5 +86,5 @@ async fn a_switchover_in_the_manifest_of_a_new_cluster_does_not_run() {
     wait_for_reason(&world, RequestReason::CreatedWithCluster).await;
     wait_for_event(&world, "RequestRefused").await;
     assert!(!is_passed_on(&world).await);
-    assert_eq!(world.status("pg").await.epoch, Some(1));
+    assert_eq!(world.status("pg").await.leader.epoch, Some(1));
 }

@@ -140,7 +140,7 @@ async fn a_good_image_is_rolled_out_with_the_primary_last() {
     .await;
     assert_eq!(order, ["pg-2", "pg-1", "pg-0"], "standbys from the highest ordinal, the primary last");
     world.wait_until_healthy("pg").await;
-    assert_ne!(world.status("pg").await.master.as_deref(), Some("pg-0"), "it switched over before");
+    assert_ne!(world.status("pg").await.leader.master.as_deref(), Some("pg-0"), "it switched over before");
 }
 
 #[tokio::test]
@@ -157,7 +157,7 @@ async fn k24_another_operator_changes_no_cluster_at_rest() {
     let other = TestOperator::start_with(&world, newer, None).await;
     let _more = FakeAgents::start(&world, "new");
     world.create("new", spec_with_instances(1)).await;
-    let new = world.wait_until_healthy("new").await.status.unwrap().pinned.unwrap();
+    let new = world.wait_until_healthy("new").await.status.unwrap().operator.pinned.unwrap();
     assert_eq!((new.version, new.image.as_deref()), (18, Some("registry.test/postgres:18.1")));
     assert_eq!(new.agent_image, "registry.test/matriarch:2");
     other.wait_until_quiet(Duration::from_millis(700)).await;
@@ -227,7 +227,7 @@ async fn long_a_new_default_image_is_rolled_out_when_the_window_opens() {
 
     wait_until_all_run(&world, NEW).await;
     assert!(jiff::Timestamp::now() >= opens);
-    let pinned = world.status("pg").await.pinned.unwrap();
+    let pinned = world.status("pg").await.operator.pinned.unwrap();
     assert_eq!(
         (pinned.image.as_deref(), pinned.agent_image.as_str()),
         (Some(NEW), "registry.test/matriarch:2")
@@ -253,5 +253,8 @@ async fn a_volume_fault_and_its_timeout_replace_no_pod() {
     let report = json!({"members": [{"name": "pg-0", "volumeFault": "Stalled"}]});
     world.merge_status(&world::CLUSTER, "pg", &report).await.unwrap();
     world.wait_for_condition("pg", "Ready", "False", &["VolumeFaulty", "pg-0 (Stalled)"]).await;
-    assert_eq!((world.status("pg").await.faulty_volumes.len(), world.pod_uids("pg").await), (1, pods));
+    assert_eq!(
+        (world.status("pg").await.operator.faulty_volumes.len(), world.pod_uids("pg").await),
+        (1, pods)
+    );
 }

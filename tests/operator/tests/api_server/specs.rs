@@ -284,7 +284,7 @@ async fn a_version_without_an_image_is_reported_and_heals_by_another_operator() 
     newer.images.insert(16, "registry.test/postgres:16.9".to_owned());
     let _other = TestOperator::start_with(&world, newer, None).await;
     let cluster = world.wait_until_healthy("pg").await;
-    assert_eq!(cluster.status.unwrap().pinned.unwrap().version, 16);
+    assert_eq!(cluster.status.unwrap().operator.pinned.unwrap().version, 16);
 }
 
 #[tokio::test]

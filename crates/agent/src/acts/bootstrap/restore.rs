@@ -22,11 +22,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use api::settings::ClusterIdentity;
-use api::{MemberSettings, PostgresClusterStatus, Restore, RestoreTarget, Restored};
+use api::{MemberSettings, Restore, RestoreTarget, Restored};
 use backup::{Info, RestoredFrom};
 use ha::StopMode;
 use jiff::Timestamp;
-use kubernetes::{Calls, FieldManager};
+use kubernetes::Calls;
 use postgres::catalog::cron_jobs;
 use postgres::files::binaries::Binaries;
 use postgres::files::off_thread;
@@ -40,7 +40,7 @@ use crate::backups::directory_name;
 use crate::backups::reading::backup_files::BackupCopy;
 use crate::backups::reading::lineage::end_of;
 use crate::backups::reading::source::{self, Retries, Source};
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 pub(super) use fit::ensure_fits;
 use kept_work::Replayed;
 pub(super) use kept_work::resumes;
@@ -287,9 +287,7 @@ pub(super) async fn report_end(
     cluster: &ClusterIdentity,
     restored: Restored,
 ) -> anyhow::Result<()> {
-    let status = PostgresClusterStatus { restored: Some(restored), ..PostgresClusterStatus::default() };
-    let ClusterIdentity { name, namespace, uid, .. } = cluster;
-    let write = || apply_status(calls, FieldManager::RESTORE_STATUS, (namespace, name, uid), &status);
+    let write = || apply_status(calls, cluster, StatusField::Restored(&restored));
     for _ in 1..REPORT_ATTEMPTS {
         let Err(error) = write().await else { return Ok(()) };
         tracing::warn!(error = format!("{error:#}"), "the end of the restore is not in the status yet");

@@ -6,18 +6,16 @@ use std::env::consts::ARCH;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use api::RefusedImage;
 use api::health::Reason;
-use api::settings::ClusterIdentity;
-use api::{PostgresClusterStatus, RefusedImage};
 use ha::{Gate, MemberName};
-use kubernetes::FieldManager;
 use postgres::catalog::collations::CollationSurvey;
 use postgres::command::stall::pause_after;
 
 use super::{CollationNote, extensions, refusal};
 use crate::acts::context::Context;
 use crate::peers::MemberNotes;
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A refusal is repeated, because a member of another pool may have overwritten it.
@@ -65,13 +63,8 @@ fn mixed_processors(peers: &BTreeMap<MemberName, MemberNotes>) -> Option<String>
 
 /// The member writes this itself, because there may be no leader.
 async fn report_refusal(context: &Context, refused: &RefusedImage) -> anyhow::Result<()> {
-    let status = PostgresClusterStatus {
-        last_refused_image: Some(refused.clone()),
-        ..PostgresClusterStatus::default()
-    };
     let settings = context.settings()?;
-    let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
-    apply_status(&context.calls, FieldManager::IMAGE_STATUS, (namespace, name, uid), &status).await
+    apply_status(&context.calls, &settings.cluster, StatusField::LastRefusedImage(refused)).await
 }
 
 /// Names a database that would hold the next image up, while the member still serves.

@@ -10,15 +10,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::PostgresClusterStatus;
 use api::health::Reason;
-use api::settings::ClusterIdentity;
 use api::site::{SiteOrder, SiteStatus};
 use futures::future::join_all;
 use ha::site::Tenure;
 use ha::{Instant, Lsn, Position};
 use jiff::{SignedDuration, Timestamp};
-use kubernetes::FieldManager;
 use postgres::Layout;
 use postgres::replication::spool::replay;
 use serde::{Deserialize, Serialize};
@@ -26,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use super::{SiteConfig, status};
 use crate::acts::context::Context;
 use crate::clock;
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 pub(super) use directories::DirectoryListings;
 use warnings::Outlook;
 pub(super) use warnings::TakeoverChecks;
@@ -204,7 +201,7 @@ async fn keep_writing_status(context: &Context, config: &SiteConfig) {
             continue;
         };
         if written.as_ref().is_none_or(|(at, old)| is_write_due(old, &new, clock::now().since(*at))) {
-            match write_status(context, new.clone()).await {
+            match write_status(context, &new).await {
                 Ok(()) => written = Some((clock::now(), new)),
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "status.site could not be written");
@@ -260,9 +257,7 @@ async fn sample_leader(context: &Context, samples: &mut VecDeque<(Instant, Lsn)>
     Ok(())
 }
 
-async fn write_status(context: &Context, site: SiteStatus) -> anyhow::Result<()> {
+async fn write_status(context: &Context, site: &SiteStatus) -> anyhow::Result<()> {
     let settings = context.settings()?;
-    let status = PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() };
-    let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
-    apply_status(&context.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
+    apply_status(&context.calls, &settings.cluster, StatusField::Site(site)).await
 }

@@ -10,14 +10,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::ensure;
-use api::settings::ClusterIdentity;
-use api::{LastStop, PostgresCluster, PostgresClusterStatus, WalSwitch};
+use api::{LastStop, PostgresCluster, WalSwitch};
 use futures::future::join_all;
 use ha::{Epoch, Lsn, Timeline};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use kube::core::PartialObjectMeta;
-use kubernetes::FieldManager;
 use postgres::command::controldata::ClusterState;
 use tokio::time::timeout;
 
@@ -27,7 +25,7 @@ use crate::backups::archive_state::destination::Destination;
 use crate::backups::archive_state::duty::Duty;
 use crate::clock;
 use crate::peers::peer_presence::may_succeed;
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 
 /// How long the push may delay the pod's termination. Clients of a single-member cluster wait meanwhile (B5).
 const PUSH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -109,11 +107,8 @@ impl FinalPush {
         let segment = control.segment.file_name(self.timeline, Lsn(end.0.saturating_sub(1)));
         let wal_end = WalSwitch { covers: Time(Timestamp::now()), lsn: end.to_string(), segment };
         let stop = LastStop { epoch: i64::try_from(self.epoch.0)?, wal_end, unarchived_in };
-        let status =
-            PostgresClusterStatus { last_stop: Some(Box::new(stop)), ..PostgresClusterStatus::default() };
         let settings = context.cluster_config.settings()?;
-        let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
-        apply_status(&context.calls, FieldManager::STOP_STATUS, (namespace, name, uid), &status).await
+        apply_status(&context.calls, &settings.cluster, StatusField::LastStop(&stop)).await
     }
 
     /// Returns whether the repository has all WAL since its last backup.

@@ -89,7 +89,7 @@ pub(super) fn next(cluster: &PostgresCluster, has_temporary: bool, now: Timestam
 }
 
 pub(super) fn has_backup(cluster: &PostgresCluster) -> bool {
-    let backup = cluster.status.as_ref().and_then(|status| status.backup.as_ref());
+    let backup = cluster.status.as_ref().and_then(|status| status.leader.backup.as_ref());
     let repository =
         backup.and_then(|status| status.repository(&cluster.spec.backup.as_ref()?.drilled()?.name));
     repository.is_some_and(|repository| repository.last_backup.is_some())
@@ -228,7 +228,7 @@ mod tests {
         let wait = next(&cluster(&begun), false, at("31T04:00"));
         assert_eq!(wait, DrillStep::Wait(Some(Duration::from_hours(72))));
         let mut without = cluster(&Value::Null);
-        without.status.as_mut().unwrap().backup.as_mut().unwrap().repositories[0].last_backup = None;
+        without.status.as_mut().unwrap().leader.backup.as_mut().unwrap().repositories[0].last_backup = None;
         assert_eq!(
             next(&without, false, at("27T04:01")),
             DrillStep::Wait(None),

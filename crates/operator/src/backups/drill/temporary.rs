@@ -17,7 +17,7 @@ pub(super) fn build(cluster: &PostgresCluster, choices: &Choices) -> Option<Post
     let backup = spec.backup.as_ref()?;
     let restore = Restore {
         repository: Some(backup.drilled()?.name.clone()),
-        cluster_uid: Some(cluster.status.as_ref()?.backup.as_ref()?.cluster_uid.clone()),
+        cluster_uid: Some(cluster.status.as_ref()?.leader.backup.as_ref()?.cluster_uid.clone()),
         checks: backup.restore_drill.as_ref()?.sql.clone(),
         ..Restore::default()
     };

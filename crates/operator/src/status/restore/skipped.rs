@@ -74,7 +74,7 @@ fn provenance(observed: &ObservedCluster) -> Option<Provenance> {
 /// Whether this PostgresCluster found old data when it was created with a restore. After an edit of the spec,
 /// only its earlier conditions show that.
 fn was_created_for_restore(observed: &ObservedCluster) -> bool {
-    let earlier = observed.cluster.status.as_ref().map_or_default(|status| &status.conditions[..]);
+    let earlier = observed.cluster.status.as_ref().map_or_default(|status| &status.operator.conditions[..]);
     let was_skipped =
         earlier.iter().any(|it| it.type_ == Kind::RestoreSkipped && it.reason == Reason::RestoreSkipped);
     let is_edited = observed.cluster.metadata.generation > Some(1) && !earlier.is_empty();

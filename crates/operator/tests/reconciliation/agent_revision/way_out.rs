@@ -1,7 +1,7 @@
 //! Tests that the stop of a held cluster begins only if it can end, and that the start after it is safe.
 
 use api::{
-    AgentRevision, PostgresCluster, PostgresClusterStatus,
+    AgentRevision, OperatorStatus, PostgresCluster,
     health::Kind,
     names::{NEW_IMAGE_VARIABLE, labels::AGENT_REVISION},
 };
@@ -31,7 +31,7 @@ const OTHER_IMAGE: &str = "  image: other:17";
 const MORE_CPU: &str = "  resources: {requests: {cpu: '2'}}";
 
 /// Whether the members stop, or `None` without a hold; and the status if nothing is built.
-fn judge(cluster: &PostgresCluster, objects: &ObservedObjects) -> (Option<bool>, PostgresClusterStatus) {
+fn judge(cluster: &PostgresCluster, objects: &ObservedObjects) -> (Option<bool>, OperatorStatus) {
     let observed = observed_at(Timestamp::UNIX_EPOCH, cluster, objects);
     let validation = validate(&observed, &defaults());
     let inputs = StatusInputs::new(&observed, &validation, None, &ApplyOutcome::default(), None);

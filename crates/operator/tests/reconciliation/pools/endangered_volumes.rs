@@ -33,7 +33,7 @@ fn reported_diverged_wal_holds_a_replacement_unless_the_node_is_gone() {
     ] {
         let mut it = stranded_on(node);
         let report = json!({"name": "pg-2", "divergedWal": [{"path": "kept", "bytes": 1}]});
-        it.cluster.status.as_mut().unwrap().members.push(parse(report));
+        it.cluster.status.as_mut().unwrap().leader.members.push(parse(report));
         assert_eq!(it.step().plan.delete_claim.is_some(), is_deleted);
     }
 }

@@ -19,7 +19,7 @@ fn growing_to(limit: &str) -> Model {
 impl Model {
     /// Reconciles once with this report. Returns the claims that ask for another size, which is stored in them.
     fn outgrow(&mut self, pod: &str, gibibytes: i64) -> Vec<String> {
-        self.cluster.status.as_mut().unwrap().members =
+        self.cluster.status.as_mut().unwrap().leader.members =
             parse(json!([{"name": pod, "outgrown": gibibytes * GIB}]));
         let desired = self.decide();
         self.objects.templates = Some(desired.members.templates);
@@ -73,7 +73,7 @@ fn a_report_raises_the_size_once_and_up_to_the_limit() {
 fn a_restore_grows_in_one_step_and_up_to_the_limit() {
     for (bytes, expected) in [(200 * GIB, 300), (9 * GIB, 15), (-1, 15), (i64::MAX, 500)] {
         let mut model = growing_to("500Gi");
-        model.cluster.status.as_mut().unwrap().members =
+        model.cluster.status.as_mut().unwrap().leader.members =
             parse(json!([{"name": "pg-0", "outgrown": 10 * GIB, "restoreBytes": bytes}]));
         assert_eq!(model.told_sizes(), [expected, 10]);
     }
@@ -123,7 +123,7 @@ fn a_claim_that_does_not_grow_is_reported() {
 fn without_the_field_a_report_changes_nothing() {
     let mut model = Model::with_pools(&json!([]));
     assert_eq!(model.outgrow("pg-0", 10), [""; 0]);
-    assert!(model.status().conditions.iter().all(|it| it.type_ != Kind::StorageLow));
+    assert!(model.status().operator.conditions.iter().all(|it| it.type_ != Kind::StorageLow));
 }
 
 #[test]

@@ -36,7 +36,7 @@ fn a_removed_spare_that_leads_hands_over_first_and_keeps_its_claim() {
     it.assert_condition("Progressing", "True", "pg--spare-0 leads; it is removed after a switchover");
     let members = it.settle();
     assert!(it.objects.pools.stateful_sets.is_empty() && it.deleted_claims.is_empty());
-    assert_eq!((members.settings.members.len(), it.status().phase), (3, Some(Phase::Healthy)));
+    assert_eq!((members.settings.members.len(), it.status().operator.phase), (3, Some(Phase::Healthy)));
     assert_eq!(
         members.templates.data.unwrap().keys().collect::<Vec<_>>(),
         ["choices.json", "good-settings", "good.json"]
@@ -72,10 +72,10 @@ fn a_stop_ends_all_pools_before_the_first_member() {
     }
     states.dedup();
     assert_eq!(states, ["pg-0 pg-1 pg-2 pg--spare-0", "pg-0", ""]);
-    assert_eq!((it.leader.as_str(), it.status().phase), ("pg-0", Some(Phase::Stopped)));
+    assert_eq!((it.leader.as_str(), it.status().operator.phase), ("pg-0", Some(Phase::Stopped)));
     it.edit(&json!({"instances": 3}));
     it.settle();
-    assert_eq!((it.pods().len(), it.status().phase), (6, Some(Phase::Healthy)));
+    assert_eq!((it.pods().len(), it.status().operator.phase), (6, Some(Phase::Healthy)));
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Model {
     }
 
     fn upgrade(&self) -> &UpgradeStatus {
-        self.status().upgrade.as_ref().unwrap()
+        self.status().operator.upgrade.as_ref().unwrap()
     }
 
     fn images(&self, pod: &str) -> Vec<&str> {
@@ -43,7 +43,7 @@ impl Model {
     fn report(&mut self, mut report: Value) -> Option<UpgradeSettings> {
         self.settle();
         (report["digest"], report["checkedAt"]) = (json!(self.upgrade().digest), json!(NOW));
-        self.cluster.status.as_mut().unwrap().upgrade_report = parse(report);
+        self.cluster.status.as_mut().unwrap().leader.upgrade_report = parse(report);
         self.settle().settings.upgrade
     }
 
@@ -97,7 +97,7 @@ fn patched_pods_stay_until_the_upgrade_is_done_and_another_can_follow() {
         (it.upgrade().step, it.upgrade().pause_ms, it.stored_choices().upgrade),
         (Step::Done, Some(9000), None)
     );
-    assert_eq!(it.status().phase, Some(Phase::Healthy));
+    assert_eq!(it.status().operator.phase, Some(Phase::Healthy));
 
     it.edit(&json!({"version": 19, "image": "own:19", "update": {"major": {"to": 19}}}));
     it.settle();
@@ -211,7 +211,10 @@ fn a_cancellation_removes_next_unless_the_commit_comes_first() {
         }
         it.settle();
         assert!(it.pods().iter().all(|pod| it.images(pod) == [if is_committed { NEW } else { OLD }]));
-        assert_eq!((it.stored_choices().upgrade, it.status().upgrade.is_some()), (None, is_committed));
+        assert_eq!(
+            (it.stored_choices().upgrade, it.status().operator.upgrade.is_some()),
+            (None, is_committed)
+        );
     }
 }
 
@@ -250,7 +253,7 @@ fn next_stays_until_the_first_backup_ends_or_fails() {
     it.report(json!({"finished": 18}));
     assert_eq!((it.upgrade().step, it.images("pg-1")), (Step::Done, vec![NEW, NEW]));
     let directory = format!("{}-18", it.cluster.uid().unwrap());
-    it.cluster.status.as_mut().unwrap().backup =
+    it.cluster.status.as_mut().unwrap().leader.backup =
         parse(json!({"clusterUid": directory, "repositories": [{"name": "main", "problem": "no bucket"}]}));
     it.settle();
     assert_eq!(it.images("pg-1"), [NEW]);
@@ -305,7 +308,8 @@ fn a_minor_update_says_that_it_waits_for_the_upgrade() {
     let (observed, mut newer) = (it.observe(), defaults());
     newer.images.insert(17, "newer:17".to_owned());
     let image = validate(&observed, &newer).image;
-    it.cluster.status = Some(compute_status(&StatusInputs { image, ..StatusInputs::of_observed(&observed) }));
+    let operator = compute_status(&StatusInputs { image, ..StatusInputs::of_observed(&observed) });
+    it.cluster.status = Some(api::PostgresClusterStatus { operator, ..Default::default() });
     it.assert_condition("UpdateWaiting", "True", "cancel or finish the upgrade first");
 }
 
@@ -316,7 +320,7 @@ fn gitops_does_not_wait_for_the_obstacles_of_a_check() {
         it.edit(&json!({"update": {"major": {"to": 18, "checkOnly": check_only}}}));
         it.report(json!({}));
         it.assert_condition("UpgradeBlocked", "True", "Backup");
-        assert_eq!(it.status().conditions.iter().all(|it| it.type_ != "Reconciling"), check_only);
+        assert_eq!(it.status().operator.conditions.iter().all(|it| it.type_ != "Reconciling"), check_only);
     }
 }
 
@@ -339,7 +343,7 @@ fn tables_without_statistics_stay_in_the_status() {
     let mut it = Model::prepared(&json!([]));
     it.commit();
     it.report(json!({"finished": 18, "failure": "app.public.people"}));
-    it.cluster.status.as_mut().unwrap().upgrade_report = None;
+    it.cluster.status.as_mut().unwrap().leader.upgrade_report = None;
     it.settle();
     assert_eq!((it.upgrade().step, it.upgrade().failure.as_deref()), (Step::Done, Some("app.public.people")));
 }
@@ -349,7 +353,7 @@ fn a_check_replaces_no_leader_whose_slot_would_end_with_it() {
     let settle_with_slot = |it: &mut Model| {
         it.deleted.clear();
         for _ in 0..20 {
-            it.cluster.status.as_mut().unwrap().logical_slots =
+            it.cluster.status.as_mut().unwrap().leader.logical_slots =
                 parse(json!([{"name": "feed", "endsWithLeader": true}]));
             it.step();
         }
@@ -384,11 +388,11 @@ fn risks_that_the_plugin_has_accepted_end_with_its_upgrade() {
 fn parameters_of_the_new_version_do_not_stall_an_upgrade() {
     for is_stalled in [true, false] {
         let mut it = if is_stalled { Model::with_pools(&json!([])) } else { Model::prepared(&json!([])) };
-        it.cluster.status.as_mut().unwrap().members[0] =
+        it.cluster.status.as_mut().unwrap().leader.members[0] =
             parse(json!({"name": "pg-0", "observedGeneration": 1,
             "parametersRefused": "unrecognized", "parametersRefusedCode": api::RefusalCode::Parameters}));
         it.decide();
-        assert_eq!(it.status().conditions.iter().any(|it| it.type_ == "Stalled"), is_stalled);
+        assert_eq!(it.status().operator.conditions.iter().any(|it| it.type_ == "Stalled"), is_stalled);
     }
 }
 

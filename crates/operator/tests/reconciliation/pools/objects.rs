@@ -20,7 +20,7 @@ fn adding_pools_changes_neither_the_default_pool_nor_its_counts() {
     assert!(it.deleted.is_empty());
     let status = it.status();
     assert_eq!(
-        (status.instances, status.ready_instances, status.phase),
+        (status.operator.instances, status.operator.ready_instances, status.operator.phase),
         (Some(3), Some(3), Some(Phase::Healthy))
     );
 }

@@ -39,7 +39,7 @@ impl Model {
     /// operator crashed.
     fn run_reporting(&mut self, steps: usize, fields: &Value) {
         for _ in 0..steps {
-            for member in &mut self.cluster.status.as_mut().unwrap().members {
+            for member in &mut self.cluster.status.as_mut().unwrap().leader.members {
                 let mut report = fields.clone();
                 (report["name"], report["pendingRestart"]) = (json!(member.name), json!(false));
                 *member = parse(report);
@@ -144,7 +144,7 @@ fn each_step_repeats_the_checks_and_a_refusal_is_final() {
 fn the_advised_size_suits_the_fullest_member_even_if_it_reports_last() {
     let mut model = asking(&json!([]), &smaller());
     for of_leader in [None, Some(5 * GIB)] {
-        for member in &mut model.cluster.status.as_mut().unwrap().members {
+        for member in &mut model.cluster.status.as_mut().unwrap().leader.members {
             member.used_bytes = if member.name == "pg-0" { of_leader } else { Some(4 * GIB) };
         }
         model.step();

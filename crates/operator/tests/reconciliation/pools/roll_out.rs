@@ -58,7 +58,7 @@ fn a_dead_passive_member_is_reported_and_holds_up_nothing() {
     it.assert_condition("Ready", "True", "");
     it.assert_condition("QuorumAvailable", "True", "3 of 3");
     it.assert_condition("Degraded", "True", "pg--rep-0 (waits for a node: no node fits)");
-    assert_eq!(it.status().phase, Some(Phase::Degraded));
+    assert_eq!(it.status().operator.phase, Some(Phase::Degraded));
     it.annotate("restarted-at", "now");
     it.settle();
     assert_eq!(it.deleted.len(), 6, "{:?}", it.deleted);
@@ -67,6 +67,7 @@ fn a_dead_passive_member_is_reported_and_holds_up_nothing() {
         .status
         .as_mut()
         .unwrap()
+        .leader
         .members
         .iter_mut()
         .for_each(|member| member.pending_restart = Some(true));

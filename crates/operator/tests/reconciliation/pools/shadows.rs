@@ -97,7 +97,7 @@ fn a_shadow_that_reports_a_hold_is_not_restarted() {
     let mut it = Model::with_pools(&one_of_each());
     for held in [true, false] {
         let report = json!({"name": "pg--shadow-0", "pendingRestart": true, "replay": {"held": held}});
-        it.cluster.status.as_mut().unwrap().members.insert(0, parse(report));
+        it.cluster.status.as_mut().unwrap().leader.members.insert(0, parse(report));
         assert_eq!(it.step().settings.restart.contains("pg--shadow-0"), !held);
     }
 }

@@ -48,7 +48,7 @@ fn an_unready_pod_of_an_undone_change_is_replaced_unless_it_may_still_come_up() 
             model.replace_first_pod();
             model.break_pod("pg-2", unready_since(since));
             model.edit(&json!({"image": correction}));
-            model.cluster.status.as_mut().unwrap().members = vec![parse(report.clone())];
+            model.cluster.status.as_mut().unwrap().leader.members = vec![parse(report.clone())];
             model.step();
             assert_eq!(model.deleted == ["pg-2"], is_replaced, "{since} {report} {correction:?}");
         }
@@ -108,7 +108,7 @@ fn a_pod_that_keeps_failing_with_the_last_good_template_gets_the_correction() {
     model.break_pod("pg-2", unready_since(LONG_AGO));
     model.edit(&json!({"image": "registry.test/right:17"}));
     model.step();
-    model.cluster.status.as_mut().unwrap().members =
+    model.cluster.status.as_mut().unwrap().leader.members =
         vec![parse(json!({"name": "pg-2", "problemCode": "OperationFails"}))];
     model.step();
     assert_eq!(model.deleted, ["pg-2"]);
@@ -150,7 +150,7 @@ fn a_pod_that_waits_for_more_memory_does_not_restart_with_the_new_parameters() {
         model.edit(&json!({"podTemplate": {"spec": {"containers": [container]}},
             "resources": {"limits": {"memory": memory}}}));
         model.settle();
-        model.cluster.status.as_mut().unwrap().members[0].pending_restart = Some(true);
+        model.cluster.status.as_mut().unwrap().leader.members[0].pending_restart = Some(true);
         assert_eq!(!model.step().plan.instructions.restart.is_empty(), restarts, "{memory}");
     }
 }
@@ -163,7 +163,7 @@ fn no_pod_is_replaced_while_its_successor_would_lack_the_hba_secret() {
     let report =
         json!({"name": "pg-0", "parametersRefused": "missing", "parametersRefusedCode": "HbaSecret"});
     for _ in 0..5 {
-        model.cluster.status.as_mut().unwrap().members[0] = parse(report.clone());
+        model.cluster.status.as_mut().unwrap().leader.members[0] = parse(report.clone());
         model.step();
     }
     assert!(model.deleted.is_empty(), "{:?}", model.deleted);

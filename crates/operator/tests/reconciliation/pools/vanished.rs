@@ -39,11 +39,11 @@ fn pods_with_refused_tokens_are_replaced_once_and_a_held_shadow_is_not() {
     model.annotate("replay-shadow", "hold");
     model.recreate_account();
     model.decide();
-    assert_eq!(model.status().phase, Some(Phase::Degraded));
+    assert_eq!(model.status().operator.phase, Some(Phase::Degraded));
     model.assert_condition("Ready", "True", "Writable");
     model.renew_tokens();
     assert_eq!(model.deleted, ["pg-2", "pg-1", "pg--spare-0", "pg-0", "pg--rep-0"]);
-    assert_eq!(model.status().phase, Some(Phase::Healthy));
+    assert_eq!(model.status().operator.phase, Some(Phase::Healthy));
     model.assert_condition("Degraded", "True", "the start of pg--shadow-0,");
 }
 
@@ -75,7 +75,7 @@ fn a_leader_with_a_refused_token_goes_first_if_it_is_down_or_asynchronous() {
 fn a_single_member_only_reports_its_token_until_it_writes_the_lease_again() {
     let mut model = Model::with_new_account(1);
     model.renew_tokens();
-    assert_eq!((model.deleted.len(), model.status().phase), (0, Some(Phase::Healthy)));
+    assert_eq!((model.deleted.len(), model.status().operator.phase), (0, Some(Phase::Healthy)));
     model.assert_condition("Degraded", "True", "TokenRefused");
     for (renewed, refused) in [("2026-01-01T00:59:09.000000Z", 1), ("2026-01-01T00:59:55.000000Z", 0)] {
         let mut lease = model.objects.lease().unwrap().clone();
@@ -109,10 +109,11 @@ fn nothing_deletes_a_ready_pod_while_its_secret_is_missing() {
         cause(&mut model);
         assert!(model.settle().plan.instructions.handover_away.is_empty());
         assert!(model.deleted.is_empty() && model.deleted_claims.is_empty(), "{:?}", model.deleted);
-        for name in model.status().requests.keys() {
+        for name in model.status().operator.requests.keys() {
             model.assert_request(name, "Blocked: pg-");
         }
-        model.cluster.status.as_mut().unwrap().members.last_mut().unwrap().pending_restart = Some(true);
+        model.cluster.status.as_mut().unwrap().leader.members.last_mut().unwrap().pending_restart =
+            Some(true);
         assert!(model.step().plan.instructions.restart.contains("pg-2"), "a restart needs no new pod");
 
         model.edit(&json!({"podTemplate": null}));

@@ -42,7 +42,7 @@ impl Fixture {
             parse(json!({"name": format!("pg-{n}"), "pendingRestart": false, "volumeFault": fault,
                 "problem": fault.map(|_| "do this"), "problemCode": fault.map(|_| "VolumeFaulty")}))
         };
-        self.status().members = faults.into_iter().enumerate().map(member).collect();
+        self.status().leader.members = faults.into_iter().enumerate().map(member).collect();
     }
 
     fn observe(&mut self, seconds: i64) -> ObservedCluster {
@@ -57,7 +57,7 @@ impl Fixture {
         let desired = build(observed, &validation, &operator).unwrap();
         let status =
             compute_status(&StatusInputs::new(observed, &validation, Some(&desired), &applied, None));
-        *self.status() = PostgresClusterStatus { members: self.status().members.clone(), ..status };
+        self.status().operator = status;
         desired.members.plan
     }
 
@@ -75,7 +75,7 @@ impl Fixture {
     }
 
     fn condition(&mut self, type_: &str) -> String {
-        let found = self.status().conditions.iter().find(|it| it.type_ == type_);
+        let found = self.status().operator.conditions.iter().find(|it| it.type_ == type_);
         found.map_or_default(|it| format!("{} {} {}", it.status, it.reason, it.message))
     }
 }
@@ -93,16 +93,19 @@ fn a_fault_is_shown_until_its_member_answers_again() {
         it.lead(1, 4);
         it.report([None; 3]);
         for (code, is_ready) in [(Some(api::ProblemCode::NotHeard), true), (None, false)] {
-            it.status().members[0].problem_code = code;
+            it.status().leader.members[0].problem_code = code;
             it.set_ready(0, is_ready);
             it.plan_at(1);
             assert!(it.condition("VolumeFaulty").contains("its last report"));
             assert!(it.condition("Ready").starts_with("True"));
-            assert_eq!(it.status().phase, Some(Phase::Degraded));
+            assert_eq!(it.status().operator.phase, Some(Phase::Degraded));
         }
         it.set_ready(0, true);
         it.plan_at(2);
-        assert_eq!((it.condition("VolumeFaulty"), it.status().phase), (String::new(), Some(Phase::Healthy)));
+        assert_eq!(
+            (it.condition("VolumeFaulty"), it.status().operator.phase),
+            (String::new(), Some(Phase::Healthy))
+        );
     }
 }
 
@@ -129,7 +132,7 @@ fn a_noted_remount_is_checked_again() {
         let mut it = Fixture::idle();
         it.report([None, Some("IoError"), None]);
         it.deleted_at([0, 120]);
-        assert!(it.status().last_remount.is_some());
+        assert!(it.status().operator.last_remount.is_some());
         change(&mut it);
         assert_eq!(it.deleted_at([121, 9000, 9001]), [""; 3]);
     }
@@ -167,7 +170,7 @@ fn a_fault_blocks_a_major_upgrade() {
 fn an_intact_member_keeps_running_beside_a_fault_and_with_an_outdated_record() {
     let changes: [fn(&mut Fixture); 3] = [
         |it| _ = it.objects.pods[2].annotations_mut().insert(labels::TEMPLATE_HASH.into(), "old".into()),
-        |it| it.status().members[2].pending_restart = Some(true),
+        |it| it.status().leader.members[2].pending_restart = Some(true),
         |it| it.cluster.spec.instances = 2,
     ];
     for change in changes {

@@ -12,7 +12,7 @@ fn feed_on(members: &[&str]) -> Value {
 }
 
 fn condition(it: &Fixture, type_: &str) -> String {
-    let found = it.cluster.status.iter().flat_map(|it| &it.conditions).find(|it| it.type_ == type_);
+    let found = it.cluster.status.iter().flat_map(|it| &it.operator.conditions).find(|it| it.type_ == type_);
     found.map_or("absent".to_owned(), |it| format!("{} {}: {}", it.status, it.reason, it.message))
 }
 

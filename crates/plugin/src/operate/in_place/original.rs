@@ -74,7 +74,7 @@ impl Original {
             record.is_some() || journal.state.allows_data_loss,
             "the Lease of {name} does not say which primary was the last; see `kubectl matriarch status`, {OR_GIVE_UP}"
         );
-        let pinned = cluster.status.as_ref().and_then(|status| status.pinned.as_ref());
+        let pinned = cluster.status.as_ref().and_then(|status| status.operator.pinned.as_ref());
         Ok(Self {
             object,
             instances: stop::usual_instances(cluster)

@@ -16,7 +16,7 @@ pub(super) const OR_GIVE_UP: &str =
     "or pass --allow-data-loss, which gives up what the backups lack; see docs/go-back-in-time.md";
 
 pub(super) fn report_of(cluster: &PostgresCluster) -> Option<&BackupStatus> {
-    cluster.status.as_ref()?.backup.as_ref()
+    cluster.status.as_ref()?.leader.backup.as_ref()
 }
 
 fn is_whole(repository: &RepositoryStatus) -> bool {

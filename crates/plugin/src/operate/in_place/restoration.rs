@@ -116,7 +116,7 @@ pub(super) async fn tidy(journal: &mut Journal) -> Result<Progress> {
         journal.delete().await?;
         bail!("somebody has deleted {name} after its restore");
     };
-    let mut reports = cluster.status.iter().flat_map(|it| &it.backup).flat_map(|it| &it.repositories);
+    let mut reports = cluster.status.iter().flat_map(|it| &it.leader.backup).flat_map(|it| &it.repositories);
     if !reports.any(|it| it.restorable_from.is_some()) {
         return Ok(Progress::of_condition(&cluster, Kind::BackupHealthy));
     }

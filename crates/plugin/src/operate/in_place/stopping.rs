@@ -89,7 +89,7 @@ pub(super) async fn judge(journal: &mut Journal) -> Result<Progress> {
         None => {}
     }
     // The operator reports this phase after the last pod, which has written its report before it ended.
-    let is_stopped = cluster.status.as_ref().is_some_and(|it| it.phase == Some(Phase::Stopped));
+    let is_stopped = cluster.status.as_ref().is_some_and(|it| it.operator.phase == Some(Phase::Stopped));
     if !is_stopped || !remaining.is_empty() {
         // A primary may archive for its whole grace period, so that time must not count as a stall.
         return Ok(

@@ -19,7 +19,8 @@ pub(super) fn find_objection<'a>(
     claims: impl IntoIterator<Item = &'a PersistentVolumeClaim>,
     is_given_up: impl Fn(&PersistentVolumeClaim) -> bool,
 ) -> Option<String> {
-    let pod_obstacle = cluster.status.as_ref().and_then(|it| it.pod_check.as_ref()?.obstacle.as_deref());
+    let pod_obstacle =
+        cluster.status.as_ref().and_then(|it| it.operator.pod_check.as_ref()?.obstacle.as_deref());
     let objection = claims.into_iter().find_map(|claim| {
         // The operator withdraws its note from the claim of a ready member that has no such WAL.
         let facts =
@@ -59,9 +60,9 @@ pub(super) fn may_hide_wal(claim: &PersistentVolumeClaim, cluster: &PostgresClus
     let Some((status, member)) = cluster.status.as_ref().zip(volume_deletion::member_of(claim)) else {
         return false;
     };
-    let Some(failover) = &status.last_failover else { return false };
+    let Some(failover) = &status.leader.last_failover else { return false };
     let has_rejoined = members::status(cluster, member).is_some_and(|it| {
-        it.streaming == Some(true) || (it.timeline.is_some() && it.timeline == status.timeline)
+        it.streaming == Some(true) || (it.timeline.is_some() && it.timeline == status.leader.timeline)
     });
     let is_bound = claim.spec.as_ref().is_some_and(|spec| spec.volume_name.is_some());
     let is_newer = claim.metadata.creation_timestamp.as_ref().is_some_and(|time| time.0 > failover.at.0);
@@ -79,7 +80,12 @@ pub(super) async fn renew_pod_check(
     cluster: &PostgresCluster,
 ) -> Result<Option<Progress>> {
     let request = journal.revision();
-    if cluster.status.as_ref().and_then(|it| it.pod_check.as_ref()).is_none_or(|it| it.request == request) {
+    if cluster
+        .status
+        .as_ref()
+        .and_then(|it| it.operator.pod_check.as_ref())
+        .is_none_or(|it| it.request == request)
+    {
         return Ok(None);
     }
     if cluster.annotations().get(CHECK_PODS) != Some(&request) {

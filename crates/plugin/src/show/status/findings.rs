@@ -43,12 +43,12 @@ pub(super) fn find(
         let message = "its pod is ready, but this plugin cannot reach its agent; try again";
         add(&member.name, message.to_owned(), true);
     }
-    for (name, request) in cluster.status.iter().flat_map(|it| &it.requests) {
+    for (name, request) in cluster.status.iter().flat_map(|it| &it.operator.requests) {
         if matches!(request.state, RequestState::Waiting | RequestState::Running) {
             add(name, format!("{:?}: {}", request.state, request.message), false);
         }
     }
-    if let Some(upgrade) = cluster.status.as_ref().and_then(|it| it.upgrade.as_ref())
+    if let Some(upgrade) = cluster.status.as_ref().and_then(|it| it.operator.upgrade.as_ref())
         && upgrade.step != UpgradeStep::Done
         && !members::has_status(cluster, Kind::UpgradeBlocked, "True")
     {
@@ -99,7 +99,7 @@ fn is_just_edited(cluster: &PostgresCluster) -> bool {
 }
 
 fn of_conditions(cluster: &PostgresCluster) -> Vec<Finding> {
-    let conditions = cluster.status.iter().flat_map(|it| &it.conditions);
+    let conditions = cluster.status.iter().flat_map(|it| &it.operator.conditions);
     let obstacles = super::import::current(cluster).map(api::ImportStatus::join_obstacles);
     let Some(obstacles) = obstacles.filter(|it| !it.is_empty()) else {
         return conditions.filter_map(of_condition).collect();

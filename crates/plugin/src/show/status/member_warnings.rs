@@ -51,7 +51,7 @@ fn reason_of(name: &str) -> Reason {
 
 /// `Degraded` does not always quote the problems of all members, and it follows them with a delay.
 fn is_problem_shown(cluster: &PostgresCluster, member: &str, page: &AgentStatus, shown: &[Finding]) -> bool {
-    let stored = cluster.status.iter().flat_map(|it| &it.members).find(|it| it.name == member);
+    let stored = cluster.status.iter().flat_map(|it| &it.leader.members).find(|it| it.name == member);
     let mut problems = stored.and_then(|it| it.problem.as_deref()).into_iter().chain(page.problem.as_deref());
     problems.any(|problem| shown.iter().any(|finding| finding.message.contains(problem)))
 }

@@ -20,7 +20,7 @@ pub(super) fn find_contradiction(
         let serving = serving.filter(|_| ready.reason == Reason::NoMaster)?;
         return Some(format!("it says that nobody leads, but {serving} does"));
     }
-    if let Some(named) = &status.master {
+    if let Some(named) = &status.leader.master {
         let fact = match (evidence.leader_state(named), serving) {
             (LeaderState::NotServing, _) => Some("that member does not serve".to_owned()),
             (LeaderState::Serving, _) if evidence.agents.reports_waiting_commits(named) => {
@@ -34,7 +34,7 @@ pub(super) fn find_contradiction(
             return Some(format!("it says that {named} accepts writes, but {fact}"));
         }
     }
-    if !matches!(status.phase, Some(api::Phase::Healthy | api::Phase::Standby)) {
+    if !matches!(status.operator.phase, Some(api::Phase::Healthy | api::Phase::Standby)) {
         return None;
     }
     let fact = match shown.iter().find(|it| it.ready == Some(false)) {

@@ -143,7 +143,7 @@ impl Subscriber {
 }
 
 fn slot(seen: &ClusterSnapshot) -> Option<&api::LogicalSlotStatus> {
-    seen.status()?.logical_slots.as_ref()?.iter().find(|slot| slot.name == FEED && slot.lost.is_none())
+    seen.status()?.leader.logical_slots.as_ref()?.iter().find(|slot| slot.name == FEED && slot.lost.is_none())
 }
 
 fn lack_of_protection(seen: &ClusterSnapshot) -> Option<String> {

@@ -39,8 +39,8 @@ pub(super) async fn ensure_archived(
     // The backups come first, since their retention could remove the segment before it is seen.
     wait_for("the backups become healthy", async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();
-        let condition = status.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
-        let repositories = status.backup.iter().flat_map(|backup| &backup.repositories);
+        let condition = status.operator.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
+        let repositories = status.leader.backup.iter().flat_map(|backup| &backup.repositories);
         let running: Vec<_> = repositories.filter_map(|it| Some((&it.name, it.running.as_ref()?))).collect();
         Ok(if running.is_empty() && condition.is_some_and(|it| it.status == "True") {
             Finding::Reached(())
@@ -53,7 +53,7 @@ pub(super) async fn ensure_archived(
     ensure_segment_arrives(world, cluster, seen).await?;
     clients.archived_until.set(switched_at);
     wait::until("each restorable window ends at most seven minutes ago", HANG_LIMIT, async || {
-        let backup = clusters.get(&cluster.name).await?.status.and_then(|status| status.backup);
+        let backup = clusters.get(&cluster.name).await?.status.and_then(|status| status.leader.backup);
         let repositories = backup.context("the status has no backups")?.repositories;
         let stale = repositories.iter().find(|repository| !has_recent_window(repository, switched_at));
         wait::when(stale.is_none(), || format!("{stale:?}"))
@@ -104,7 +104,7 @@ pub(super) async fn ensure_restorable(
     dice: u64,
 ) -> Result<()> {
     let original = world.api::<PostgresCluster>(&cluster.namespace).get(&cluster.name).await?;
-    let Some(backup) = original.status.as_ref().and_then(|status| status.backup.as_ref()) else {
+    let Some(backup) = original.status.as_ref().and_then(|status| status.leader.backup.as_ref()) else {
         return Ok(());
     };
     let index = usize::try_from(dice >> 32)? % backup.repositories.len().max(1);

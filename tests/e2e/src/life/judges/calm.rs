@@ -48,7 +48,7 @@ impl Incidents {
 
     pub(super) fn observe_cluster(&mut self, cluster: &PostgresCluster) {
         let Some(status) = &cluster.status else { return };
-        let has_reason = |reason: Reason| status.conditions.iter().any(|it| it.reason == reason);
+        let has_reason = |reason: Reason| status.operator.conditions.iter().any(|it| it.reason == reason);
         // An upgrade changes the image of running pods, and a backup volume restarts for a new certificate.
         if has_reason(Reason::Upgrading) {
             self.announced.insert(IncidentKind::MemberRestart);
@@ -56,7 +56,7 @@ impl Incidents {
         if has_reason(Reason::Rotating) {
             self.announced.insert(IncidentKind::RepositoryRestart);
         }
-        if let Some(change) = &status.last_failover
+        if let Some(change) = &status.leader.last_failover
             && change.from.as_ref().is_some_and(|from| *from != change.to)
             && change.reason_code != Some(FailoverCode::Switchover)
         {
@@ -101,8 +101,8 @@ pub(super) struct Copies {
 
 impl Copies {
     pub(super) fn new(seen: &ClusterSnapshot, directories: BTreeMap<String, String>) -> Self {
-        let system = seen.status().and_then(|status| status.system_identifier.as_ref());
-        let archive = seen.status().and_then(|status| Some(&status.backup.as_ref()?.cluster_uid));
+        let system = seen.status().and_then(|status| status.operator.system_identifier.as_ref());
+        let archive = seen.status().and_then(|status| Some(&status.leader.backup.as_ref()?.cluster_uid));
         Self { database: format!("{system:?} {archive:?}"), directories }
     }
 

@@ -31,7 +31,7 @@ fn lack(seen: &ClusterSnapshot, is_standby: bool, members: usize) -> Option<Stri
     let Some(object) = seen.cluster.as_ref().filter(|it| it.is_standby_site() == is_standby) else {
         return Some("it is missing, or has the other role".to_owned());
     };
-    if seen.status().is_none_or(|status| status.observed_generation != object.metadata.generation) {
+    if seen.status().is_none_or(|status| status.operator.observed_generation != object.metadata.generation) {
         return Some("the operator has not seen the last edit".to_owned());
     }
     let is_true = |type_: &Kind| seen.condition(*type_).is_some_and(|it| it.status == "True");

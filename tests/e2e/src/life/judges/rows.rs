@@ -37,7 +37,7 @@ pub(crate) async fn ensure_members_have_rows(
 ) -> Result<()> {
     let seen = cluster.snapshot(world).await?;
     let first = clients.ledger().first_acknowledgement().unwrap_or_default();
-    let is_active = seen.status().is_some_and(|status| status.phase == Some(api::Phase::Healthy));
+    let is_active = seen.status().is_some_and(|status| status.operator.phase == Some(api::Phase::Healthy));
     for member in seen.pods() {
         let due = before.min(now() - delay_of(cluster, &seen, &member.name));
         // A delayed member may not even have the table yet.

@@ -97,18 +97,22 @@ async fn check(world: &E2eWorld, cluster: &Cluster, clients: &Clients) -> Result
 fn step(seen: &ClusterSnapshot) -> String {
     let ready: Vec<_> = seen.pods().filter(|pod| pod.ready).map(|pod| &pod.uid).collect();
     let status = seen.status().cloned().unwrap_or_default();
-    let reasons: Vec<_> = status.conditions.iter().map(|condition| &condition.reason).collect();
-    let members: Vec<_> = status.members.iter().map(|it| (&it.certificates, it.pending_restart)).collect();
-    format!("{ready:?} {reasons:?} {members:?} {:?}", status.upgrade.as_ref().map(|upgrade| &upgrade.step))
+    let reasons: Vec<_> = status.operator.conditions.iter().map(|condition| &condition.reason).collect();
+    let members: Vec<_> =
+        status.leader.members.iter().map(|it| (&it.certificates, it.pending_restart)).collect();
+    format!(
+        "{ready:?} {reasons:?} {members:?} {:?}",
+        status.operator.upgrade.as_ref().map(|upgrade| &upgrade.step)
+    )
 }
 
 fn lack_in_status(object: &PostgresCluster) -> Option<String> {
     let Some(status) =
-        object.status.as_ref().filter(|it| it.observed_generation == object.metadata.generation)
+        object.status.as_ref().filter(|it| it.operator.observed_generation == object.metadata.generation)
     else {
         return Some("the operator has not seen the last edit".to_owned());
     };
-    for condition in &status.conditions {
+    for condition in &status.operator.conditions {
         // Proxies that were removed may drain for five minutes, and need not hold up the next round.
         let is_exempt = condition.reason == Reason::Draining && object.spec.proxy.is_none();
         let differs =
@@ -122,7 +126,7 @@ fn lack_in_status(object: &PostgresCluster) -> Option<String> {
     }
     for name in REQUESTS {
         let Some(value) = object.annotations().get(&format!("{}/{name}", api::GROUP)) else { continue };
-        let answer = status.requests.get(name).filter(|answer| answer.value == *value);
+        let answer = status.operator.requests.get(name).filter(|answer| answer.value == *value);
         let has_ended = answer.is_some_and(|answer| {
             answer.state == RequestState::Done
                 || (answer.state == RequestState::Refused && !answer.message.is_empty())
@@ -131,7 +135,8 @@ fn lack_in_status(object: &PostgresCluster) -> Option<String> {
             return Some(format!("the request {name} has not ended: {answer:?}"));
         }
     }
-    (status.phase != Some(Phase::Healthy)).then(|| format!("the phase is {:?}", status.phase))
+    (status.operator.phase != Some(Phase::Healthy))
+        .then(|| format!("the phase is {:?}", status.operator.phase))
 }
 
 async fn unready_declaration(world: &E2eWorld, cluster: &Cluster) -> Result<Option<String>> {
@@ -162,7 +167,7 @@ async fn lack_of_member(
     let streams = is_standby && member.pool_role != Some(PoolRole::Delayed);
     let mut wanted = ServerFacts {
         is_standby,
-        timeline: seen.status().and_then(|status| status.timeline).filter(|_| streams),
+        timeline: seen.status().and_then(|status| status.leader.timeline).filter(|_| streams),
         major: spec.version.unwrap_or(facts.major),
         pending_restart: Vec::new(),
         parameters: json!(spec.postgres.parameters),

@@ -169,7 +169,7 @@ async fn recover_from_disaster(life: &Life<'_>, mut dice: Dice) -> Result<Effect
 async fn read_backup_status(life: &Life<'_>) -> Result<api::BackupStatus> {
     life.retry("the status shows what can be restored", async || {
         let status = life.object_at(life.expected().active).await?.status;
-        let backup = status.and_then(|status| status.backup).context("it shows no backups")?;
+        let backup = status.and_then(|status| status.leader.backup).context("it shows no backups")?;
         ensure!(backup.repositories.iter().all(|it| it.restorable_from.is_some()), "{backup:?}");
         Ok(backup)
     })

@@ -72,12 +72,12 @@ async fn follow_attempt(
 ) -> Result<Result<(), String>> {
     life.until("the upgrade ends", async || {
         let status = life.object_at(site).await?.status.unwrap_or_default();
-        let step = status.upgrade.as_ref().map(|upgrade| upgrade.step);
+        let step = status.operator.upgrade.as_ref().map(|upgrade| upgrade.step);
         if step == milestone {
             life.reach_milestone();
         }
-        let is_converted = status.pinned.is_some_and(|pinned| pinned.version == NEW_VERSION);
-        Ok(match status.upgrade {
+        let is_converted = status.operator.pinned.is_some_and(|pinned| pinned.version == NEW_VERSION);
+        Ok(match status.operator.upgrade {
             None | Some(UpgradeStatus { step: UpgradeStep::Done, .. }) if is_converted => Ok(Ok(())),
             None => Err("the status shows no upgrade".to_owned()),
             Some(upgrade) if has_failed(&upgrade) => Ok(Err(upgrade.failure.unwrap_or(upgrade.message))),

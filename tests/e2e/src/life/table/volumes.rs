@@ -101,7 +101,7 @@ async fn replace(life: &Life<'_>) -> Result<Effect> {
 /// Earlier crashes may have left such WAL, for which a replacement or a restore in place would be refused.
 pub(super) async fn discard_diverged_wal(life: &Life<'_>, site: usize) -> Result<()> {
     life.until("no member keeps diverged WAL", async || {
-        let members = life.object_at(site).await?.status.unwrap_or_default().members;
+        let members = life.object_at(site).await?.status.unwrap_or_default().leader.members;
         let Some(keeper) = members.iter().find(|it| !it.diverged_wal.is_empty()) else { return Ok(Ok(())) };
         let answer = life.plugin_at(site, &["diverged-wal", &keeper.name, "--discard", "--yes"]).await?;
         Ok(Err(format!("{}: {}", keeper.name, answer.stderr)))

@@ -47,7 +47,7 @@ pub(crate) async fn drill(
     let what = format!("a restore drill ends with {status}");
     let last = wait::until(&what, RESTORE_TIMEOUT, async || {
         let there = clusters.get(&cluster.name).await?.status.unwrap_or_default();
-        let condition = there.conditions.iter().find(|it| it.type_ == Kind::RestoreDrillPassed);
+        let condition = there.operator.conditions.iter().find(|it| it.type_ == Kind::RestoreDrillPassed);
         let is_so = condition.is_some_and(|it| it.status == status);
         let last = there.restore_drill.clone().and_then(|drills| drills.last);
         Ok(last.filter(|_| is_so).ok_or_else(|| format!("{condition:?}, {:?}", there.restore_drill)))

@@ -48,7 +48,7 @@ pub(crate) async fn close_gap(world: &E2eWorld) -> Result<()> {
     expect_condition(world, &cluster, Kind::BackupHealthy, "True", "").await?;
     let status = world.api::<PostgresCluster>(&cluster.namespace).get(&cluster.name).await?.status;
     ensure!(
-        status.unwrap_or_default().conditions.iter().all(|it| it.type_ != Kind::ArchiveGap),
+        status.unwrap_or_default().operator.conditions.iter().all(|it| it.type_ != Kind::ArchiveGap),
         "the gap stays"
     );
     archive_all(world, &cluster).await?;

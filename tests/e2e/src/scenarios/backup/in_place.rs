@@ -224,7 +224,7 @@ pub(crate) async fn keep_data(world: &E2eWorld) -> Result<()> {
     .await?;
     let lost = archive_all(world, &cluster).await?;
     let object = world.api::<PostgresCluster>(namespace).get(&cluster.name).await?;
-    ensure!(object.status.and_then(|it| it.backup).is_some_and(|it| it.repositories[0].gap.is_none()));
+    ensure!(object.status.and_then(|it| it.leader.backup).is_some_and(|it| it.repositories[0].gap.is_none()));
     archive_all(world, &cluster).await?;
     let removal =
         format!("find /var/lib/kubelet/pods -path '*{directory}*' -name '{lost}-*' -print -delete | grep .");

@@ -109,7 +109,8 @@ async fn watch_outage(world: &E2eWorld, copy: &Cluster, step: &str) -> Result<()
 /// Reads the condition `Ready`, and fails if it reports a failed restore.
 async fn read_ready(world: &E2eWorld, namespace: &str, name: &str) -> Result<Option<Condition>> {
     let status = world.api::<PostgresCluster>(namespace).get_opt(name).await?.and_then(|it| it.status);
-    let ready = status.and_then(|status| status.conditions.into_iter().find(|it| it.type_ == Kind::Ready));
+    let ready =
+        status.and_then(|status| status.operator.conditions.into_iter().find(|it| it.type_ == Kind::Ready));
     ensure!(ready.as_ref().is_none_or(|it| it.reason != Reason::CannotInitialise), "{ready:?}");
     Ok(ready)
 }

@@ -57,7 +57,7 @@ pub(crate) async fn restore_with_silent_member(world: &E2eWorld) -> Result<()> {
     faults::cut_power(world, &silent.node).await?;
     faults::restore_etcd(world, AS_ADVISED).await?;
     let waits = |seen: &ClusterSnapshot| {
-        let mut conditions = seen.status().into_iter().flat_map(|status| &status.conditions);
+        let mut conditions = seen.status().into_iter().flat_map(|status| &status.operator.conditions);
         seen.record.is_none() && !is_healthy(seen) && conditions.any(|it| it.message.contains(&silent.pod))
     };
     trial.cluster.wait_until(world, "the status names the silent member", HEAL_TIMEOUT, waits).await?;

@@ -74,7 +74,7 @@ async fn resize(world: &E2eWorld, cluster: &Cluster, change: &Value, expected: [
     let mut faults = Vec::new();
     wait::until("all pods are replaced", 2 * HEAL_TIMEOUT, async || {
         let seen = cluster.snapshot(world).await?;
-        let last = seen.status().and_then(|status| status.last_failover.as_ref());
+        let last = seen.status().and_then(|status| status.leader.last_failover.as_ref());
         faults.extend(
             last.filter(|it| it.reason_code != Some(FailoverCode::Switchover)).map(|it| format!("{it:?}")),
         );

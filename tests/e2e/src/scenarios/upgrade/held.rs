@@ -48,13 +48,14 @@ pub(super) async fn stop_and_start(world: &E2eWorld, operator: &Operator, namesp
 
     cluster.patch(world, &json!({"spec": {"instances": 0}})).await?;
     let is_stopped = |seen: &ClusterSnapshot| {
-        seen.pods().next().is_none() && seen.status().is_some_and(|it| it.phase == Some(Phase::Stopped))
+        seen.pods().next().is_none()
+            && seen.status().is_some_and(|it| it.operator.phase == Some(Phase::Stopped))
     };
     cluster.wait_until(world, "the cluster is stopped", HEAL_TIMEOUT, is_stopped).await?;
     cluster.patch(world, &json!({"spec": {"instances": INSTANCES}})).await?;
     wait_for_agents(world, cluster, INSTANCES, CURRENT).await?;
     let is_current = |seen: &ClusterSnapshot| {
-        let pinned = seen.status().and_then(|status| status.pinned.as_ref());
+        let pinned = seen.status().and_then(|status| status.operator.pinned.as_ref());
         pinned.is_some_and(|pinned| pinned.oldest_agent == AgentRevision::CURRENT)
     };
     let before = cluster.wait_until(world, "the status has the revision", HEAL_TIMEOUT, is_current).await?;

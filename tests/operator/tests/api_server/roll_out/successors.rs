@@ -44,7 +44,10 @@ async fn a_ready_pod_stays_while_its_config_map_or_a_key_is_missing() {
     let restart = json!({"metadata": {"annotations": {names::labels::RESTARTED_AT: "now"}}});
     world.merge(&world::CLUSTER, "pg", &restart).await;
     assert_pod_is_kept(&world, uid.as_ref(), "the ConfigMap ldap").await;
-    assert_eq!(world.status("pg").await.requests["restarted-at"].state, api::requests::RequestState::Waiting);
+    assert_eq!(
+        world.status("pg").await.operator.requests["restarted-at"].state,
+        api::requests::RequestState::Waiting
+    );
     world.create_object(&world::CONFIG_MAP, map("other")).await;
     assert_pod_is_kept(&world, uid.as_ref(), "the key ca.crt").await;
     world.merge(&world::CONFIG_MAP, "ldap", &map("ca.crt")).await;
@@ -82,7 +85,7 @@ async fn long_a_new_service_account_brings_new_pods_and_the_leader_waits_for_its
     world.delete(&world::SERVICE_ACCOUNT, &names::member_role("pg")).await;
     world.wait_for_replacement(&world::POD, "pg-1", before[1].clone()).await;
     world.wait_for_condition("pg", "Progressing", "True", &["once pg-1 is ready"]).await;
-    assert_eq!(world.status("pg").await.phase, Some(api::Phase::Degraded));
+    assert_eq!(world.status("pg").await.operator.phase, Some(api::Phase::Degraded));
     assert_eq!(world.object_uid(&world::POD, "pg-0").await, before[0]);
 
     let _agents = FakeAgents::start(&world, "pg");
@@ -109,7 +112,7 @@ async fn long_the_pods_of_a_running_or_stopped_cluster_are_checked_on_request() 
         let question = json!({"metadata": {"annotations": {names::labels::CHECK_PODS: request}}});
         world.merge(&world::CLUSTER, "pg", &question).await;
         wait::until("the operator's answer", async || {
-            let check = world.status("pg").await.pod_check.unwrap_or_default();
+            let check = world.status("pg").await.operator.pod_check.unwrap_or_default();
             if check.request == request { Ok(check.obstacle) } else { Err(check) }
         })
         .await

@@ -4,10 +4,8 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use api::settings::ClusterIdentity;
-use api::{ImportPhase, ImportStatus, ImportSummary, PostgresClusterStatus, ShortList};
+use api::{ImportPhase, ImportStatus, ImportSummary, ShortList};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kubernetes::FieldManager;
 use postgres::Layout;
 use postgres::files::off_thread;
 use postgres::import::survey::Obstacles;
@@ -18,7 +16,7 @@ use postgres::import::{
 use super::{retries, turn};
 use crate::acts::context::Context;
 use crate::configuration::cluster_config::write_private;
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 
 pub(super) fn note_progress(context: &Context, progress: ImportProgress) {
     let ImportProgress { step, database, amounts } = progress;
@@ -116,14 +114,12 @@ pub(super) async fn keep_with_data(context: &Context) -> anyhow::Result<()> {
 /// between its copy and its write of the record, the status is that of another member's attempt.
 pub(crate) async fn publish_kept(context: &Context) -> anyhow::Result<()> {
     let file = kept_file(&context.server.layout);
-    let import = match tokio::fs::read(&file).await {
+    let import: ImportStatus = match tokio::fs::read(&file).await {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        read => Some(serde_json::from_slice(&read?)?),
+        read => serde_json::from_slice(&read?)?,
     };
-    let status = PostgresClusterStatus { import, ..PostgresClusterStatus::default() };
-    let ClusterIdentity { name, namespace, uid, .. } = &context.settings()?.cluster;
     let written =
-        apply_status(&context.calls, FieldManager::IMPORT_STATUS, (namespace, name, uid), &status).await;
+        apply_status(&context.calls, &context.settings()?.cluster, StatusField::Import(&import)).await;
     written.context("the report of the import could not be written to the status")?;
     off_thread::remove(file).await?;
     Ok(())

@@ -9,15 +9,16 @@
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
-use api::{ImportPhase, ImportStatus, PostgresCluster, PostgresClusterStatus};
+use api::{ImportPhase, ImportStatus, PostgresCluster};
 use jiff::Timestamp;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kubernetes::{ErrorClass, FieldManager};
+use kubernetes::ErrorClass;
 use tokio::time::Instant;
 
 use super::{POLL_INTERVAL, retries};
 use crate::acts::bootstrap::other_members;
 use crate::acts::context::Context;
+use crate::routes::StatusField;
 
 /// Each report is a write to the API server (K19).
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
@@ -156,8 +157,8 @@ async fn swap_status(
     read: &PostgresCluster,
     import: ImportStatus,
 ) -> anyhow::Result<Publication> {
-    let status = PostgresClusterStatus { import: Some(import.into()), ..PostgresClusterStatus::default() };
-    match context.calls.swap_status(FieldManager::IMPORT_STATUS, read, &status).await {
+    let field = StatusField::Import(&import);
+    match context.calls.swap_status(field.manager(), read, &field).await {
         Ok(_) => Ok(Publication::Stored),
         Err(error) if error.class() == ErrorClass::Conflict => Ok(Publication::Conflict),
         Err(error) => Err(error).context("status.import cannot be written"),
