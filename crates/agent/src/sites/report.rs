@@ -10,14 +10,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::PostgresClusterStatus;
 use api::health::Reason;
-use api::settings::ClusterIdentity;
 use api::site::{SiteOrder, SiteStatus};
 use futures::future::join_all;
 use ha::{Instant, Lsn};
 use jiff::Timestamp;
-use kubernetes::FieldManager;
 use postgres::Layout;
 use postgres::replication::spool::replay;
 
@@ -25,7 +22,7 @@ use super::group::site_report::{RECENT, SiteReport, Standing, TOLERATED_LAG};
 use super::{SiteConfig, SiteContext, status};
 use crate::clock;
 use crate::member::Member;
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 
 const TICK: Duration = Duration::from_secs(1);
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(15);
@@ -137,7 +134,7 @@ async fn keep_writing_status(context: &SiteContext, config: &SiteConfig) {
             continue;
         };
         if written.as_ref().is_none_or(|(at, old)| is_write_due(old, &new, clock::now().since(*at))) {
-            match write_status(context, new.clone()).await {
+            match write_status(context, &new).await {
                 Ok(()) => written = Some((clock::now(), new)),
                 Err(error) => {
                     tracing::warn!(error = format!("{error:#}"), "status.site could not be written");
@@ -193,9 +190,7 @@ async fn sample_leader(context: &SiteContext, samples: &mut VecDeque<(Instant, L
     Ok(())
 }
 
-async fn write_status(member: &Member, site: SiteStatus) -> anyhow::Result<()> {
+async fn write_status(member: &Member, site: &SiteStatus) -> anyhow::Result<()> {
     let settings = member.settings()?;
-    let status = PostgresClusterStatus { site: Some(Box::new(site)), ..PostgresClusterStatus::default() };
-    let ClusterIdentity { name, namespace, uid, .. } = &settings.cluster;
-    apply_status(&member.calls, FieldManager::SITE_STATUS, (namespace, name, uid), &status).await
+    apply_status(&member.calls, &settings.cluster, StatusField::Site(site)).await
 }

@@ -139,7 +139,7 @@ fn degraded(inputs: &StatusInputs<'_>) -> WantedCondition {
         let side_cars =
             describe(inputs.observed.facts.unready_side_cars().map(|(pod, why)| (Some(pod), why)));
         if !side_cars.is_empty() {
-            let advice = if facts.unready_side_cars().all(|(pod, _)| start::is_new(facts, pod)) {
+            let advice = if facts.unready_side_cars().all(|(pod, _)| start::is_new(inputs.observed, pod)) {
                 ""
             } else {
                 "; see its log, or correct spec.podTemplate; meanwhile no disruption budget protects these pods"
@@ -280,7 +280,9 @@ fn refused_parameters_message(pod: &str, code: RefusalCode, why: &str, in_force:
 }
 
 /// The first member that refused parameters or `pg_hba.conf` lines, and why.
-fn refused_parameters<'a>(inputs: &'a StatusInputs<'_>) -> Option<(&'a str, (RefusalCode, &'a str))> {
+pub(super) fn refused_parameters<'a>(
+    inputs: &'a StatusInputs<'_>,
+) -> Option<(&'a str, (RefusalCode, &'a str))> {
     let mut members = inputs.reported_members().iter();
     members.find_map(|member| Some((member.name.as_str(), member.refusal()?)))
 }

@@ -1,15 +1,16 @@
 //! The Events of a PostgresCluster.
 
 use api::{
-    PostgresCluster, PostgresClusterStatus,
-    health::{Kind, Reason},
+    OperatorStatus, PostgresCluster,
+    health::{Kind, Reason, Repetition},
     requests::{Request as _, RequestState, RequestStatus},
     site::SitePromote,
 };
+use k8s_openapi::apimachinery::pkg::apis::meta::v1::Condition;
 use kube::ResourceExt as _;
 use kubernetes::events::{EventRecorder, Severity};
 
-use super::{inputs::StatusInputs, spec_warnings};
+use super::{conditions::refused_parameters, inputs::StatusInputs, spec_warnings, start};
 use crate::{
     apply::{ApplyOutcome, Changes},
     build::plan::actions::PodDeletion,
@@ -21,7 +22,7 @@ use crate::{
 pub(super) async fn send_events(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
     applied: &ApplyOutcome,
 ) {
     let Changes { record_created, deleted_pod, removed_selectors, .. } = &applied.changes;
@@ -71,36 +72,53 @@ pub(super) async fn send_events(
 pub(super) async fn report_conditions(
     events: &EventRecorder,
     inputs: &StatusInputs<'_>,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     let cluster = &inputs.observed.cluster;
+    let shows_start = start::is_shown_by(status);
+    let is_start = shows_start && start::is_under_way(inputs);
+    // The warning was held back during the start, so it is due although the reason is the same.
+    let has_start_ended =
+        !shows_start && cluster.status.as_ref().is_some_and(|it| start::is_shown_by(&it.operator));
     for &kind in Kind::ALL {
         let Some(now) = status.conditions.iter().find(|it| it.type_ == kind) else { continue };
         let Ok(reason) = now.reason.parse::<Reason>() else { continue };
-        if !kind.sends_event(&now.status, reason) {
+        if !kind.sends_event(&now.status, reason) || (kind == Kind::Ready && is_start) {
             continue;
         }
         let before = cluster.condition(kind).filter(|it| it.status == now.status && it.reason == now.reason);
-        for note in new_notes(inputs, reason, &now.message, before.map(|it| it.message.as_str())) {
+        let before = before.filter(|_| !(kind == Kind::Ready && has_start_ended));
+        for note in new_notes(inputs, reason, &now.message, before) {
             tracing::warn!(cluster = %cluster.name_any(), condition = now.type_, reason = now.reason, message = note, "condition");
             events.publish(cluster, Severity::Warning, reason, "Reconcile", &note).await;
         }
     }
 }
 
-/// What no Event has said about a condition yet. `known` is its last message with the same status and reason.
-fn new_notes(inputs: &StatusInputs<'_>, reason: Reason, message: &str, known: Option<&str>) -> Vec<String> {
-    let is_new = match reason {
-        // Together, the warnings could exceed the length of a note.
-        Reason::AcceptedWithWarnings => {
-            let mut warnings = spec_warnings::find(inputs);
-            warnings.retain(|warning| known.is_none_or(|known| !known.contains(warning.as_str())));
-            return warnings;
+/// What no Event has said about a condition yet. `known` is the last one, if it has the same status and reason.
+fn new_notes(
+    inputs: &StatusInputs<'_>,
+    reason: Reason,
+    message: &str,
+    known: Option<&Condition>,
+) -> Vec<String> {
+    // Together, the warnings could exceed the length of a note.
+    if reason == Reason::AcceptedWithWarnings {
+        let mut warnings = spec_warnings::find(inputs);
+        warnings.retain(|warning| known.is_none_or(|known| !known.message.contains(warning.as_str())));
+        return warnings;
+    }
+    let generation = inputs.observed.cluster.metadata.generation;
+    let is_new = known.is_none_or(|known| match reason.repetition() {
+        Repetition::Never => false,
+        Repetition::NewMessage => known.message != message,
+        Repetition::NewMessageAfterEdit => {
+            known.message != message && known.observed_generation != generation
         }
-        // A user who has corrected one mistake must learn of the next.
-        Reason::ReplayRefused | Reason::HostsNotCovered => known != Some(message),
-        _ => known.is_none(),
-    };
+        Repetition::NewRefusalOfMember => {
+            refused_parameters(inputs).is_some_and(|(_, (_, why))| !known.message.contains(why))
+        }
+    });
     if is_new { vec![message.to_owned()] } else { Vec::new() }
 }
 
@@ -129,11 +147,12 @@ async fn report_secrets(events: &EventRecorder, cluster: &PostgresCluster, chang
 pub(super) async fn report_requests(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     // No Events were sent for the first status, which only says that the operator has seen the cluster.
-    let before = cluster.status.as_ref().filter(|status| status.observed_generation > Some(api::UNOBSERVED));
-    let before = before.map(|status| &status.requests);
+    let before =
+        cluster.status.as_ref().filter(|status| status.operator.observed_generation > Some(api::UNOBSERVED));
+    let before = before.map(|status| &status.operator.requests);
     for (name, RequestStatus { value, state, reason, message }) in &status.requests {
         let earlier = before.and_then(|before| before.get(name));
         let is_known = earlier.is_some_and(|earlier| earlier.value == *value && earlier.reason == *reason);
@@ -164,7 +183,7 @@ pub(super) async fn report_requests(
 pub(super) async fn report_promotion(
     events: &EventRecorder,
     observed: &ObservedCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     let cluster = &observed.cluster;
     let warnings = completion::warnings(observed);
@@ -179,9 +198,10 @@ pub(super) async fn report_promotion(
 pub(super) async fn report_upgrade(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
-    let before = cluster.status.as_ref().and_then(|status| status.upgrade.as_ref()).map(|it| it.step);
+    let before =
+        cluster.status.as_ref().and_then(|status| status.operator.upgrade.as_ref()).map(|it| it.step);
     let Some(upgrade) = status.upgrade.as_ref().filter(|it| Some(it.step) != before) else { return };
     tracing::info!(cluster = %cluster.name_any(), to = upgrade.to, step = ?upgrade.step, "major upgrade");
     events
@@ -199,7 +219,7 @@ pub(super) async fn report_upgrade(
 pub(super) async fn report_import(
     events: &EventRecorder,
     cluster: &PostgresCluster,
-    status: &PostgresClusterStatus,
+    status: &OperatorStatus,
 ) {
     let has_ended = status.conditions.iter().any(|it| it.type_ == Kind::ImportSourceChanged);
     if has_ended && cluster.condition(Kind::ImportSourceChanged).is_none() {

@@ -4,14 +4,12 @@ use std::io::ErrorKind;
 use std::path::PathBuf;
 
 use anyhow::Context as _;
-use api::settings::ClusterIdentity;
-use api::{ImportPhase, ImportStatus, ImportSummary, PostgresClusterStatus, ShortList};
+use api::{ImportPhase, ImportStatus, ImportSummary, ShortList};
 use import::survey::Obstacles;
 use import::{
     ImportAmounts, ImportError, ImportFailure, ImportProgress, ImportReport, ImportStep, SourceChanges,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
-use kubernetes::FieldManager;
 use postgres::Layout;
 use postgres::files::off_thread;
 
@@ -19,7 +17,7 @@ use super::{retries, turn};
 use crate::bootstrap::BootstrapContext;
 use crate::configuration::cluster_config::write_private;
 use crate::member::Member;
-use crate::routes::apply_status;
+use crate::routes::{StatusField, apply_status};
 
 pub(super) fn note_progress(context: &BootstrapContext, progress: ImportProgress) {
     let ImportProgress { step, database, amounts } = progress;
@@ -117,14 +115,12 @@ pub(super) async fn keep_with_data(context: &BootstrapContext) -> anyhow::Result
 /// between its copy and its write of the record, the status is that of another member's attempt.
 pub(crate) async fn publish_kept(member: &Member) -> anyhow::Result<()> {
     let file = kept_file(&member.server.layout);
-    let import = match tokio::fs::read(&file).await {
+    let import: ImportStatus = match tokio::fs::read(&file).await {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        read => Some(serde_json::from_slice(&read?)?),
+        read => serde_json::from_slice(&read?)?,
     };
-    let status = PostgresClusterStatus { import, ..PostgresClusterStatus::default() };
-    let ClusterIdentity { name, namespace, uid, .. } = &member.settings()?.cluster;
     let written =
-        apply_status(&member.calls, FieldManager::IMPORT_STATUS, (namespace, name, uid), &status).await;
+        apply_status(&member.calls, &member.settings()?.cluster, StatusField::Import(&import)).await;
     written.context("the report of the import could not be written to the status")?;
     off_thread::remove(file).await?;
     Ok(())
