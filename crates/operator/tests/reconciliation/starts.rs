@@ -142,7 +142,7 @@ fn the_first_primary_starts_until_it_is_routed() {
 /// In a larger cluster, a roll-out deletes the leader's pod only after a switchover.
 #[test]
 fn a_roll_out_explains_only_the_absence_of_a_single_member() {
-    for (spec, objects, is_rolling, is_start) in [
+    for (spec, objects, is_rolling, is_start) in vec![
         ("  instances: 1", single_member(), true, true),
         ("  instances: 1", single_member(), false, false),
         ("", healthy(), true, false),
