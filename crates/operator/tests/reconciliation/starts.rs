@@ -86,7 +86,8 @@ async fn a_start_that_is_stuck_or_meets_a_fault_gets_the_advice() {
 fn a_long_recovery_is_no_stuck_start() {
     let (cluster, objects) = with_late_leader();
     let members = json!([{"name": "pg-0", "recovering": true}]);
-    let cluster = after(cluster.status.as_ref().unwrap(), "", json!({"epoch": 3, "members": members}));
+    let cluster =
+        after(&cluster.status.as_ref().unwrap().operator, "", json!({"epoch": 3, "members": members}));
     assert_eq!(status_at(30, &cluster, &objects).phase, Some(Phase::Updating));
 
     let mut objects = objects;
@@ -108,7 +109,7 @@ async fn a_start_that_has_become_a_fault_warns_only_once() {
 #[test]
 fn an_unrelated_condition_gives_a_start_no_more_time() {
     let (mut cluster, objects) = with_late_leader();
-    let conditions = &mut cluster.status.as_mut().unwrap().conditions;
+    let conditions = &mut cluster.status.as_mut().unwrap().operator.conditions;
     let unrelated = conditions.iter_mut().find(|it| it.type_ == "SpecValid").unwrap();
     unrelated.last_transition_time = parse(json!("2026-01-01T00:05:00Z"));
     assert_eq!(assert_condition(&status_at(6, &cluster, &objects), "Ready", "False", "NoMaster"), FORCE);

@@ -1,6 +1,8 @@
 //! Tests that every warning about an accepted spec is in `SpecValid` and in one Event.
 
-use api::{PostgresCluster, Restore, health::Reason, trial_restore::temporary_cluster};
+use api::{
+    PostgresCluster, PostgresClusterStatus, Restore, health::Reason, trial_restore::temporary_cluster,
+};
 use kube::Resource as _;
 use kubernetes::{events::EventRecorder, record::RecordRead};
 use operator::{
@@ -44,7 +46,8 @@ async fn warning_events_of(inputs: &StatusInputs<'_>) -> Vec<String> {
 async fn reconcile(cluster: &mut PostgresCluster) -> Vec<String> {
     let observed = Box::new(observe(cluster, &healthy()));
     let notes = Box::pin(warning_events(&observed)).await;
-    cluster.status = Some(status_of(cluster, &healthy()));
+    cluster.status =
+        Some(PostgresClusterStatus { operator: status_of(cluster, &healthy()), ..Default::default() });
     notes
 }
 
@@ -73,7 +76,7 @@ async fn each_warning_gets_one_event_when_it_appears() {
 async fn a_warning_that_the_last_release_had_only_in_its_message_gets_an_event() {
     let mut cluster = with_spec("");
     reconcile(&mut cluster).await;
-    let conditions = &mut cluster.status.as_mut().unwrap().conditions;
+    let conditions = &mut cluster.status.as_mut().unwrap().operator.conditions;
     conditions.iter_mut().find(|it| it.type_ == "SpecValid").unwrap().reason = "Accepted".into();
     assert_one(&reconcile(&mut cluster).await, NO_BACKUPS);
 }
@@ -94,7 +97,8 @@ async fn a_second_mistake_gets_an_event_but_a_message_that_changes_by_itself_doe
                 events,
                 "{reason} {generation} {why}"
             );
-            cluster.status = Some(compute_status(&inputs));
+            cluster.status =
+                Some(PostgresClusterStatus { operator: compute_status(&inputs), ..Default::default() });
         }
     }
 }
@@ -106,7 +110,7 @@ async fn a_second_refused_parameter_gets_an_event_but_a_second_member_does_not()
         [("pg-0", "bad work_mem", 1), ("pg-1", "bad work_mem", 0), ("pg-1", "bad jit", 1)]
     {
         let member = json!({"name": pod, "parametersRefused": why, "observedGeneration": 1});
-        cluster.status.get_or_insert_default().members = vec![parse(member)];
+        cluster.status.get_or_insert_default().leader.members = vec![parse(member)];
         assert_eq!(reconcile(&mut cluster).await.len(), events, "{pod} {why}");
     }
 }
@@ -116,7 +120,8 @@ async fn no_limit_cuts_a_warning_off() {
     let mut cluster = with_spec("  durability: {whenShort: continue}");
     cluster.spec.postgres.hba = vec![CLEAR_TEXT.to_owned(); 64];
     let notes = reconcile(&mut cluster).await;
-    let message = assert_condition(&cluster.status.unwrap(), "SpecValid", "True", "AcceptedWithWarnings");
+    let message =
+        assert_condition(&cluster.status.unwrap().operator, "SpecValid", "True", "AcceptedWithWarnings");
     assert_eq!(notes.len(), 3, "{notes:?}");
     for (note, words) in notes.iter().zip(["whenShort", "clear text", NO_BACKUPS]) {
         assert!(note.contains(words) && note.len() < 1024 && message.contains(note.as_str()), "{note}");
