@@ -143,15 +143,15 @@ fn the_first_primary_starts_until_it_is_routed() {
 /// In a larger cluster, a roll-out deletes the leader's pod only after a switchover.
 #[test]
 fn a_roll_out_explains_only_the_absence_of_a_single_member() {
-    for (spec, objects, is_rolling, is_start) in vec![
-        ("  instances: 1", single_member(), true, true),
-        ("  instances: 1", single_member(), false, false),
-        ("", healthy(), true, false),
+    for (spec, objects, is_rolling, is_start) in [
+        ("  instances: 1", &single_member(), true, true),
+        ("  instances: 1", &single_member(), false, false),
+        ("", &healthy(), true, false),
     ] {
-        let observed = at(10, &with_spec(spec), &objects);
+        let observed = at(10, &with_spec(spec), objects);
         let inputs = if is_rolling { rolling(&observed) } else { StatusInputs::of_observed(&observed) };
         let cluster = after(&compute_status(&inputs), spec, json!({"epoch": 3}));
-        let gone = ObservedObjects { record: objects.record, ..without_pods() };
+        let gone = ObservedObjects { record: objects.record.clone(), ..without_pods() };
         let status = status_at(10, &cluster, &gone);
         assert_condition(&status, "Ready", "False", "NoMaster");
         assert_eq!(status.phase == Some(Phase::Updating), is_start, "{spec} {is_rolling}");
