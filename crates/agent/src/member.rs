@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use postgres::command::process_work::ProcessWork;
 use postgres::command::stall::Sample;
 use postgres::files::binaries::Binaries;
+use postgres::replication::subscription_failures::SubscriptionHistory;
 use postgres::settings::{GateState, ServerSettings};
 
 use crate::backups::BackupContext;
@@ -84,6 +85,7 @@ pub(crate) struct ActMemory {
     pub(crate) first_checkpoint: FirstCheckpoint,
     pub(crate) clones: CloneHistory,
     pub(crate) logical_slots: SlotMemory,
+    pub(crate) subscriptions: Mutex<SubscriptionHistory>,
 }
 
 /// An act counts as running until this guard is dropped.

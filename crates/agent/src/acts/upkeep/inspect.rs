@@ -7,18 +7,14 @@
 //! PostgreSQL. Messages must never quote values from the file, because some are secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use api::health::Reason;
 use ha::Names;
-use parking_lot::Mutex;
 use postgres::Session;
 use postgres::failover::promote::in_recovery;
-use postgres::replication::subscription_failures::{
-    SubscriptionFailure, SubscriptionHistory, sample_subscriptions,
-};
+use postgres::replication::subscription_failures::{SubscriptionFailure, sample_subscriptions};
 use postgres::replication::subscriptions::Subscription;
 use postgres::server::subtransactions::find_overflowed;
 use postgres::settings::parameters::{in_use, lowered_synchronous_commit};
@@ -36,9 +32,6 @@ const SQL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The protocol relies on these values, so they are also checked in the running server.
 const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
     [("fsync", "on"), ("full_page_writes", "on"), ("hot_standby", "on"), ("restart_after_crash", "off")];
-
-/// What earlier inspections have seen. An agent has only one server.
-static SUBSCRIPTIONS: LazyLock<Mutex<SubscriptionHistory>> = LazyLock::new(Mutex::default);
 
 /// Inspects the server, corrects what can be corrected, and stores warnings ("findings") for the user.
 pub(crate) async fn inspect_server(member: &Member) -> anyhow::Result<()> {
@@ -104,7 +97,7 @@ pub(crate) async fn inspect_server(member: &Member) -> anyhow::Result<()> {
     member.findings.update(|findings| findings.many_savepoints = many_savepoints);
     if !is_standby {
         let samples = sample_subscriptions(&session).await?;
-        let failing = SUBSCRIPTIONS.lock().observe(facts.run, samples, clock::now());
+        let failing = member.memory.subscriptions.lock().observe(facts.run, samples, clock::now());
         let pod = &member.config.pod_name;
         let warnings = failing.iter().map(|(it, failure)| describe_failure(it, *failure, pod));
         member.findings.set_all(Reason::SubscriptionFails, warnings);
