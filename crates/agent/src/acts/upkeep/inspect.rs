@@ -35,6 +35,13 @@ const ESSENTIAL_SETTINGS: [(&str, &str); 4] =
 
 /// Inspects the server, corrects what can be corrected, and stores warnings ("findings") for the user.
 pub(crate) async fn inspect_server(member: &Member) -> anyhow::Result<()> {
+    let inspected = query_server(member).await;
+    // The listing needs no query, so a failed one must not keep deleted WAL in the status.
+    let listed = member.findings.update_diverged_wal(&member.server.layout).await;
+    inspected.and(listed)
+}
+
+async fn query_server(member: &Member) -> anyhow::Result<()> {
     let facts = member.server.facts.get();
     let session = member.server.session().await?;
     let is_standby = in_recovery(&session).await?;
@@ -79,6 +86,9 @@ pub(crate) async fn inspect_server(member: &Member) -> anyhow::Result<()> {
         if is_comparable || !foreign_settings.is_empty() {
             member.findings.set_all(Reason::SettingsChanged, foreign_settings);
         }
+    } else if is_standby {
+        // A member of a standby site may never have an upstream, and no later check would end the warning.
+        member.findings.set(Reason::SettingsChanged, None);
     }
     if !facts.floors.is_empty() && parameter_floors(member, is_standby).await? != facts.floors {
         // Make the agent write the configuration again, because the floors have changed. A floor raises a
@@ -102,7 +112,7 @@ pub(crate) async fn inspect_server(member: &Member) -> anyhow::Result<()> {
         let warnings = failing.iter().map(|(it, failure)| describe_failure(it, *failure, pod));
         member.findings.set_all(Reason::SubscriptionFails, warnings);
     }
-    member.findings.update_diverged_wal(&member.server.layout).await
+    Ok(())
 }
 
 fn describe_failure(subscription: &Subscription, failure: SubscriptionFailure, pod: &str) -> String {
