@@ -167,7 +167,7 @@ pub enum Phase {
     FailingOver,
     /// A planned change of leader is in progress.
     SwitchingOver,
-    /// Members are being replaced or restarted to apply a change.
+    /// Members are being replaced or restarted to apply a change, or started after a stop.
     Updating,
     /// There is no leader, and no election can succeed.
     NoMaster,
