@@ -4341,7 +4341,7 @@ spec:
                   - status
                   - type
                   type: object
-                maxItems: 32
+                maxItems: 64
                 type: array
                 x-kubernetes-list-map-keys:
                 - type
