@@ -8,7 +8,7 @@ use super::markdown::{GENERATED, cell, code};
 
 pub(super) fn conditions_page(kinds: &str, reasons: &str) -> Result<String> {
     Ok(format!(
-        "{GENERATED}\n# Condition types and reasons\n\n[Conditions](../conditions.md) says what to do about each.\n\n## Types\n\n{}\n## Reasons of conditions and Events\n\n{}",
+        "{GENERATED}\n# Condition types and reasons\n\nThe message of a condition says what to do, and [Conditions](../conditions.md) has more.\n\n## Types\n\n{}\n## Reasons of conditions and Events\n\n{}",
         table("type", &variants(kinds, "Kind")?)?,
         table("reason", &variants(reasons, "Reason")?)?
     ))
