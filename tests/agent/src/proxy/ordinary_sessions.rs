@@ -39,7 +39,7 @@ pub(super) async fn large_statements_and_parameters_are_read(cluster: &ProxiedCl
     for (number, session) in sessions.iter_mut().enumerate() {
         ensure!(session.text("SHOW app.tenant").await? == number.to_string());
     }
-    unknown.expect_end("the function unused").await?;
+    unknown.expect_end("the function, relation or domain unused").await?;
 
     let searches = async || metric(&cluster.proxy(0), "function_searches_total").await;
     let before = searches().await?;
