@@ -16,7 +16,10 @@ pub(super) const REFUSAL: &str = "the brake refuses the row";
 const BRAKED_TABLE: &str = "
     CREATE FUNCTION brake() RETURNS boolean LANGUAGE plpgsql AS $$ BEGIN
         IF current_setting('wal_level') <> 'minimal' THEN RETURN true; END IF;
-        WHILE pg_read_file('FILE') = 'hold' LOOP PERFORM pg_sleep(0.05); END LOOP;
+        WHILE pg_read_file('FILE') = 'hold' LOOP
+            COPY (SELECT) TO 'FILE.held';
+            PERFORM pg_sleep(0.05);
+        END LOOP;
         IF pg_read_file('FILE') = 'fail' THEN RAISE 'REFUSAL'; END IF;
         IF pg_read_file('FILE') = 'crash' THEN
             EXECUTE format('COPY (SELECT) TO PROGRAM ''kill -9 %s''', pg_backend_pid());
@@ -41,6 +44,14 @@ impl Brake {
 
     pub(super) fn hold(&self) {
         self.set("hold");
+    }
+
+    /// Waits until a row is at the brake, which proves that `pg_dump` has logged in.
+    pub(super) async fn wait_for_row(&self) -> Result<()> {
+        let mark = self.0.with_extension("held");
+        // An earlier copy may have left its mark.
+        fs::remove_file(&mark).ok();
+        until("a row at the brake", || mark.exists().then_some(()).ok_or_else(String::new)).await
     }
 
     pub(super) fn fail(&self) {

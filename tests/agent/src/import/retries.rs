@@ -52,6 +52,7 @@ async fn edits_during_the_copy(importing: &ImportingCluster) -> Result<()> {
     wait_for_copies(member, 1).await?;
     cluster.change_settings(&json!({"import": {"jobs": 32}}));
     wait_for_copies(member, 2).await?;
+    brake.wait_for_row().await?;
     importing.source.admin().sql("shop", "ALTER ROLE shop PASSWORD 'rotated'").await?;
     put_secret(&cluster.api, PASSWORD_SECRET, &[("password", "rotated")]);
     let file = member.tls().join("import/pgpass");
