@@ -13,7 +13,8 @@ use anyhow::{Context, Result};
 use clap::{Args, Subcommand};
 
 use crate::cache::Cache;
-use crate::images::{clock, earlier};
+use crate::images::{self, Architecture, clock, earlier};
+use crate::release::PLUGIN;
 use crate::rig::StartedRig;
 use crate::workspace::{self, ForwardedArguments};
 use crate::{checkout, end_to_end};
@@ -21,7 +22,7 @@ use crate::{checkout, end_to_end};
 const FAILOVER: &str = "failover";
 const PATRONI: [&str; 3] = ["patroni", "patroni-recommended", "patroni-fastest"];
 const OLDEST_PEER: &str = "ac912a30";
-const UPGRADE: &str = "upgrade-pause";
+const OPERATIONS: &str = "operations";
 
 /// Selects the benchmark to run.
 #[derive(Args)]
@@ -38,10 +39,10 @@ enum Benchmark {
     /// Measures how long clients cannot write after each kind of fault. Writes JSON lines and prints a table
     /// of percentiles.
     Failover(ForwardedArguments),
-    /// Compares backups and the transfer of WAL with plain pgBackRest, and measures how much archiving slows pgbench down.
+    /// Compares the transfer of WAL with plain pgBackRest, and measures how much archiving slows pgbench down.
     Backup(ForwardedArguments),
-    /// Compares the pause of a major upgrade with the time that PostgreSQL alone takes.
-    Upgrade(ForwardedArguments),
+    /// Times what users wait for, from a creation to a major upgrade, beside an earlier commit and the work by hand.
+    Operations(ForwardedArguments),
     /// Compares pgbench with and without `postgres.tuning: auto`.
     Tuning(ForwardedArguments),
     /// Measures how long a switchover with many dirty pages stops writes on a disk of limited speed.
@@ -69,7 +70,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     let (task, arguments) = match &arguments.benchmark {
         Benchmark::Failover(forwarded) => (FAILOVER, &forwarded.arguments),
         Benchmark::Backup(forwarded) => ("backup-speed", &forwarded.arguments),
-        Benchmark::Upgrade(forwarded) => (UPGRADE, &forwarded.arguments),
+        Benchmark::Operations(forwarded) => (OPERATIONS, &forwarded.arguments),
         Benchmark::Tuning(forwarded) => ("tuning-speed", &forwarded.arguments),
         Benchmark::DirtyPages(arguments) => return dirty_pages::run(arguments),
         Benchmark::Import(arguments) => return import::run(arguments),
@@ -85,7 +86,7 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
         return run_program(&mut program);
     }
     let own_profile = values_of(arguments, "--profile").pop();
-    if task == FAILOVER && own_profile.is_none() {
+    if [FAILOVER, OPERATIONS].contains(&task) && own_profile.is_none() {
         program.args(["--profile", profile]);
     }
     let profile = own_profile.unwrap_or(profile);
@@ -103,17 +104,37 @@ pub(crate) fn run(arguments: &Arguments) -> Result<ExitCode> {
     }
     let _rig = StartedRig::unless_running(None, &["--fsync"])?;
     program.envs(end_to_end::prepare(profile)?);
-    for revision in revisions {
+    for revision in &revisions {
         earlier::ensure(&Cache::open()?, revision, profile)?;
+    }
+    if task == OPERATIONS && selects(arguments, &["plugin", "in-place"]) {
+        provide_plugins(&mut program, &revisions, profile)?;
     }
     let names_major =
         |argument: &String| argument.contains("\"version\"") || argument.contains("rig.test/pg:");
     let majors = arguments.iter().any(names_major).then_some("majors");
-    let oldest = (task == UPGRADE).then_some("oldest");
+    let oldest = (task == OPERATIONS && selects(arguments, &["upgrade"])).then_some("oldest");
     for image in [patroni, clock_image(arguments), majors, oldest].into_iter().flatten() {
         end_to_end::load_image(image)?;
     }
     run_program(&mut program)
+}
+
+/// Whether `bench operations` runs an operation whose name begins with one of `prefixes`.
+fn selects(arguments: &[String], prefixes: &[&str]) -> bool {
+    let only = values_of(arguments, "--only");
+    only.is_empty() || only.iter().any(|name| prefixes.iter().any(|prefix| name.starts_with(prefix)))
+}
+
+/// Builds the plugin of this checkout and of each revision, and names each in a variable that ends with its peer.
+fn provide_plugins(program: &mut Command, revisions: &[&str], profile: &str) -> Result<()> {
+    let directory = images::build_static(Architecture::HOST, profile, &[PLUGIN])?;
+    program.env("MATRIARCH_PLUGIN_matriarch", directory.join(PLUGIN));
+    for revision in revisions {
+        let plugin = earlier::ensure_plugin(&Cache::open()?, revision, profile)?;
+        program.env(format!("MATRIARCH_PLUGIN_{revision}"), plugin);
+    }
+    Ok(())
 }
 
 fn run_program(program: &mut Command) -> Result<ExitCode> {
@@ -145,6 +166,10 @@ mod tests {
         let of = |text: &str| text.split(' ').map(str::to_owned).collect::<Vec<_>>();
         assert_eq!(values_of(&of("--peer=a,b --reps 5 --peer c"), "--peer"), ["a", "b", "c"]);
         assert!(values_of(&of("--reps 5"), "--peer").is_empty());
+        assert!(
+            selects(&of("--reps 5"), &["plugin"]) && selects(&of("--only create,plugin-top"), &["plugin"])
+        );
+        assert!(!selects(&of("--only create"), &["plugin"]));
         assert_eq!(clock_image(&of("--reps 5")), None);
         assert_eq!(
             clock_image(&of(r#"--settings {"spec":{"image":"rig.test/pg-clock:17"}}"#)),

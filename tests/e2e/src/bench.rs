@@ -15,6 +15,7 @@ mod line;
 mod load;
 mod machine;
 mod objects;
+pub(crate) mod operations;
 mod page;
 mod patroni;
 mod peer;
@@ -47,8 +48,8 @@ use serde_json::Value;
 use crate::faults::Fault;
 use crate::wait;
 use crate::world::E2eWorld;
-pub(crate) use busy::CREATE as CREATE_BUSY_TABLES;
-pub(crate) use load::BackgroundLoad;
+use line::ResultLine;
+use load::BackgroundLoad;
 use peer::Peer;
 
 const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
@@ -150,7 +151,7 @@ async fn ensure_no_other_cluster(world: &E2eWorld) -> Result<()> {
 
 /// Reports the results of one build, by default of the last one in the file.
 pub(crate) fn print_report(arguments: &Arguments, build: Option<String>) -> Result<()> {
-    let mut lines = line::read_and_warn(&arguments.out)?;
+    let mut lines: Vec<ResultLine> = line::read_and_warn(&arguments.out)?;
     let build = build.or_else(|| Some(lines.last()?.build.clone())).unwrap_or_default();
     lines.retain(|line| line.build == build);
     let mut report = format!("# Failover: {build}\n\n{}", page::page(&lines));

@@ -53,6 +53,12 @@ pub(crate) async fn explain(world: &E2eWorld, when: &Range<Timestamp>) {
 }
 
 fn relevant_log_line(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(Timestamp, String)> {
+    let (at, text) = parse_log_line(line).filter(|(at, _)| when.contains(at))?;
+    Some((at, format!("{} {pod} {text}", at.strftime("%H:%M:%S%.3f"))))
+}
+
+/// Returns the time and the text of a line of JSON, unless it is noise.
+pub(crate) fn parse_log_line(line: &str) -> Option<(Timestamp, String)> {
     let Ok(Value::Object(mut fields)) = serde_json::from_str::<Value>(line) else { return None };
     let mut text = |name: &str| match fields.remove(name) {
         Some(Value::String(text)) => Some(text),
@@ -61,13 +67,12 @@ fn relevant_log_line(pod: &str, line: &str, when: &Range<Timestamp>) -> Option<(
     let at: Timestamp = text("timestamp")?.parse().ok()?;
     let (level, message) = (text("level")?, text("message").unwrap_or_default());
     let of_a_client = fields.get("backend").and_then(Value::as_str) == Some("client backend");
-    let noise = of_a_client || NOISE.iter().any(|noise| message.starts_with(noise));
-    if !when.contains(&at) || noise {
+    if of_a_client || NOISE.iter().any(|noise| message.starts_with(noise)) {
         return None;
     }
     let rest: Vec<String> = fields.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let message = message.replace('\n', " ");
-    Some((at, format!("{} {pod} {level} {message} {}", at.strftime("%H:%M:%S%.3f"), rest.join(" "))))
+    Some((at, format!("{level} {message} {}", rest.join(" "))))
 }
 
 /// Prints the state of each namespace that this run created. Errors are printed or ignored.

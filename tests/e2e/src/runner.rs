@@ -9,8 +9,8 @@ use clap::Parser;
 use libtest_mimic::Trial;
 use tokio::signal::unix::{SignalKind, signal};
 
+use crate::bench::operations;
 use crate::scenarios::backup::speed;
-use crate::scenarios::major_upgrade::pause;
 use crate::scenarios::parameters::tuning_speed;
 use crate::scenarios::{SCENARIOS, Scenario};
 use crate::world::{self, E2eWorld};
@@ -59,10 +59,10 @@ enum Task {
 enum Benchmark {
     /// Measures how long clients cannot write when the primary fails.
     Failover(Box<bench::Arguments>),
-    /// Compares backup speed with a manual pgBackRest run, and measures how much archiving slows pgbench.
+    /// Compares the transfer of WAL with plain pgBackRest, and measures how much archiving slows pgbench.
     BackupSpeed(speed::Arguments),
-    /// Compares the pause of a major upgrade with the time that PostgreSQL alone takes.
-    UpgradePause(pause::Arguments),
+    /// Times the operations that users wait for, and prints their steps.
+    Operations(Box<operations::Arguments>),
     /// Compares pgbench with and without `postgres.tuning: auto`.
     TuningSpeed(tuning_speed::Arguments),
     /// Part of `backup-speed`: delays what the pod in whose network namespace this runs sends.
@@ -148,12 +148,17 @@ async fn measure(target: &Target, task: &Benchmark) -> Result<()> {
     {
         return bench::print_report(what, None);
     }
+    if let Benchmark::Operations(what) = task
+        && what.table
+    {
+        return operations::print_report(what);
+    }
     let world = E2eWorld::open(target.kubeconfig.as_ref(), target.client_image.clone()).await?;
     let measurement = async {
         match task {
             Benchmark::Failover(what) => bench::run(&world, what).await,
             Benchmark::BackupSpeed(what) => speed::measure(&world, what).await,
-            Benchmark::UpgradePause(what) => pause::measure(&world, what).await,
+            Benchmark::Operations(what) => operations::run(&world, what).await,
             Benchmark::TuningSpeed(what) => tuning_speed::measure(&world, what).await,
             Benchmark::DelayLine { .. } => Ok(()),
         }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 /// Each table has 100 rows of 1 kB on half-empty pages, which is a quarter of a megabyte. The free space lets
 /// updates stay on their page, so the database keeps its size.
-pub(crate) const CREATE: &str = "DO $$ BEGIN
+const CREATE: &str = "DO $$ BEGIN
   FOR n IN 1..current_setting('busy.tables')::int LOOP
     CONTINUE WHEN to_regclass('busy' || n) IS NOT NULL;
     EXECUTE format('CREATE TABLE %I (k int PRIMARY KEY, v text) WITH (fillfactor = 50)', 'busy' || n);

@@ -10,6 +10,7 @@ use std::io::{BufRead as _, BufReader, ErrorKind, Read as _, Seek as _, SeekFrom
 use std::path::Path;
 
 use anyhow::{Context, Result};
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -172,14 +173,14 @@ fn default_peer() -> String {
 }
 
 #[derive(Debug, Default, PartialEq)]
-struct ResultFile {
-    lines: Vec<ResultLine>,
+struct ResultFile<T> {
+    lines: Vec<T>,
     /// The line number and error of each malformed line.
     warnings: Vec<String>,
 }
 
-pub(crate) fn read_and_warn(file: &Path) -> Result<Vec<ResultLine>> {
-    let found = read(file)?;
+pub(crate) fn read_and_warn<T: DeserializeOwned>(file: &Path) -> Result<Vec<T>> {
+    let found = read::<T>(file)?;
     for warning in &found.warnings {
         eprintln!("warning: {warning}");
     }
@@ -190,13 +191,13 @@ pub(crate) fn read_and_warn(file: &Path) -> Result<Vec<ResultLine>> {
 ///
 /// Fails if the file exists but cannot be read, because the benchmark would otherwise redo the repetitions
 /// that the file holds.
-fn read(file: &Path) -> Result<ResultFile> {
+fn read<T: DeserializeOwned>(file: &Path) -> Result<ResultFile<T>> {
+    let mut found = ResultFile { lines: Vec::new(), warnings: Vec::new() };
     let opened = match File::open(file) {
         Ok(opened) => opened,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(ResultFile::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(found),
         Err(error) => return Err(error).with_context(|| format!("open {}", file.display())),
     };
-    let mut found = ResultFile::default();
     for (number, line) in BufReader::new(opened).split(b'\n').enumerate() {
         let line = line.with_context(|| format!("read {}", file.display()))?;
         if line.iter().all(u8::is_ascii_whitespace) {
@@ -231,7 +232,7 @@ pub(crate) fn append_to(file: &Path) -> Result<File> {
     open().with_context(|| format!("open {} for appending", file.display()))
 }
 
-pub(crate) fn append(out: &mut File, line: &ResultLine) -> Result<()> {
+pub(crate) fn append(out: &mut File, line: &impl Serialize) -> Result<()> {
     let mut text = serde_json::to_vec(line).context("write a line")?;
     text.push(b'\n');
     out.write_all(&text).context("append a line")?;
@@ -254,10 +255,10 @@ mod tests {
     #[test]
     fn a_missing_file_is_empty_and_one_that_cannot_be_opened_is_an_error() {
         let directory = tempfile::tempdir().unwrap();
-        assert_eq!(read(&directory.path().join("none.jsonl")).unwrap(), ResultFile::default());
+        assert_eq!(read::<ResultLine>(&directory.path().join("none.jsonl")).unwrap(), ResultFile::default());
         std::fs::write(directory.path().join("file"), "").unwrap();
-        assert!(read(&directory.path().join("file/lines.jsonl")).is_err());
-        assert!(read(directory.path()).is_err());
+        assert!(read::<ResultLine>(&directory.path().join("file/lines.jsonl")).is_err());
+        assert!(read::<ResultLine>(directory.path()).is_err());
     }
 
     #[test]
@@ -269,7 +270,7 @@ mod tests {
         text.extend(b"{\"fault\":\"cut o\xff");
         std::fs::write(&file, text).unwrap();
         append(&mut append_to(&file).unwrap(), &line("two")).unwrap();
-        let found = read(&file).unwrap();
+        let found = read::<ResultLine>(&file).unwrap();
         assert_eq!(found.lines, [line("one"), line("two")]);
         assert_eq!(found.warnings.len(), 1);
         assert!(found.warnings[0].contains("line 2: "), "{:?}", found.warnings);

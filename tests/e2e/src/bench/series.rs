@@ -90,7 +90,7 @@ impl Block<'_> {
     fn missing<S: System>(&self) -> Result<Vec<Fault>> {
         let Self { faults, conditions, arguments, .. } = self;
         let wanted = conditions.line().series();
-        let mut known = line::read_and_warn(&arguments.out)?;
+        let mut known: Vec<ResultLine> = line::read_and_warn(&arguments.out)?;
         known.retain(|line| line.build == conditions.build && line.series() == wanted);
         let known: Vec<String> = known.into_iter().map(|line| line.fault).collect();
         let lacks =

@@ -5,7 +5,7 @@ mod broken_archive;
 mod clones;
 mod collations;
 mod continuity;
-mod distant;
+pub(crate) mod distant;
 pub(super) mod drill;
 mod fit;
 mod gap;
@@ -117,7 +117,7 @@ pub(crate) async fn restored(world: &E2eWorld) -> Result<()> {
 }
 
 /// Waits until all WAL written so far is archived, and returns the name of the last segment.
-pub(super) async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
+pub(crate) async fn archive_all(world: &E2eWorld, cluster: &Cluster) -> Result<String> {
     // Write a WAL record first, because `pg_switch_wal()` does nothing if the current segment is empty.
     sql(world, cluster, "SELECT pg_logical_emit_message(true, 'e2e', 'switch')").await?;
     let last = sql(world, cluster, "SELECT pg_walfile_name(pg_switch_wal())").await?;
@@ -171,7 +171,7 @@ async fn begin_restore(
 }
 
 /// Starts restoring a cluster that `bootstrap.restore.cluster` names. Adds `change` to the new cluster's spec.
-pub(super) async fn begin_copy(
+pub(crate) async fn begin_copy(
     world: &E2eWorld,
     original: &Cluster,
     name: &str,
@@ -206,17 +206,9 @@ pub(super) async fn request_backup(world: &E2eWorld, cluster: &Cluster, name: &s
 }
 
 /// Waits until the condition `BackupHealthy` is true, which implies that a backup is complete.
-pub(super) async fn wait_for_backup(world: &E2eWorld, cluster: &Cluster) -> Result<BackupStatus> {
-    wait_for_backup_within(world, cluster, BACKUP_TIMEOUT).await
-}
-
-async fn wait_for_backup_within(
-    world: &E2eWorld,
-    cluster: &Cluster,
-    timeout: Duration,
-) -> Result<BackupStatus> {
+pub(crate) async fn wait_for_backup(world: &E2eWorld, cluster: &Cluster) -> Result<BackupStatus> {
     let clusters = world.api::<PostgresCluster>(&cluster.namespace);
-    wait::until(&format!("{} is backed up", cluster.name), timeout, async || {
+    wait::until(&format!("{} is backed up", cluster.name), BACKUP_TIMEOUT, async || {
         let status = clusters.get(&cluster.name).await?.status.unwrap_or_default();
         let condition = status.operator.conditions.iter().find(|it| it.type_ == Kind::BackupHealthy);
         let healthy = condition.is_some_and(|it| it.status == "True");

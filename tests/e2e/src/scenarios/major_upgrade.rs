@@ -2,8 +2,7 @@
 
 pub(crate) mod kills;
 pub(crate) mod manual;
-pub(crate) mod pause;
-mod writers;
+pub(crate) mod writers;
 
 use std::time::{Duration, Instant};
 
@@ -63,7 +62,7 @@ pub(crate) async fn under_load(world: &E2eWorld, from: i32, targets: &[i32]) -> 
 }
 
 /// Makes a cluster whose proxies outlast any pause.
-pub(super) async fn create(world: &E2eWorld, spec: &Value) -> Result<Cluster> {
+pub(crate) async fn create(world: &E2eWorld, spec: &Value) -> Result<Cluster> {
     let mut change = json!({"spec": {"storage": {"size": "4Gi"}}});
     merge(&mut change["spec"], spec);
     let cluster = Cluster::minimal(world, &world.namespace("major").await?, &change).await?;

@@ -32,7 +32,7 @@ use crate::workbench::Workbench;
 use crate::world::{E2eWorld, now};
 
 const DIRECT: &str = "libpq-uri";
-pub(super) const PROXIED: &str = "proxy-libpq-uri";
+pub(crate) const PROXIED: &str = "proxy-libpq-uri";
 const PROXIED_READS: &str = "proxy-read-libpq-uri";
 pub(super) const WRITES: &str = "--builtin=tpcb-like";
 const READS: &str = "--builtin=select-only";

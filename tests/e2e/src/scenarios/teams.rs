@@ -19,8 +19,8 @@ use crate::steps::sql;
 use crate::wait;
 use crate::world::{E2eWorld, merge_patch};
 
-pub(super) const ROLE: &str = "PostgresRole";
-const DATABASE: &str = "PostgresDatabase";
+pub(crate) const ROLE: &str = "PostgresRole";
+pub(crate) const DATABASE: &str = "PostgresDatabase";
 /// Longer than the interval at which the leader tries a refused resource again.
 const TIMEOUT: Duration = Duration::from_secs(90);
 const READ: &str = "TABLE cards";
@@ -231,7 +231,7 @@ impl Teams {
 /// The namespace, kind and name of a resource.
 type Named<'a> = (&'a str, &'a str, &'a str);
 
-pub(super) fn resources(world: &E2eWorld, namespace: &str, kind: &str) -> Api<DynamicObject> {
+pub(crate) fn resources(world: &E2eWorld, namespace: &str, kind: &str) -> Api<DynamicObject> {
     let kind = ApiResource::from_gvk(&GroupVersionKind::gvk("matriarch.dev", "v1alpha1", kind));
     Api::namespaced_with(world.client.clone(), namespace, &kind)
 }

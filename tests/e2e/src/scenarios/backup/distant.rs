@@ -109,7 +109,7 @@ fn rate(segments: &[String], seconds: f64) -> f64 {
 }
 
 /// pgBackRest with the agent's configuration, so that compression and encryption are the same.
-pub(super) fn pgbackrest() -> String {
+pub(crate) fn pgbackrest() -> String {
     let configuration = format!("{}/pgbackrest/archive-main/pgbackrest.conf", paths::TLS);
     format!("{}/pgbackrest --config={configuration} --stanza=postgres", paths::PGBACKREST)
 }
@@ -144,7 +144,7 @@ async fn run_peer(world: &E2eWorld, cluster: &Cluster, rep: u32, segments: &[Str
 }
 
 /// Runs a script in the member, and returns its seconds.
-pub(super) async fn time_script(world: &E2eWorld, cluster: &Cluster, script: &str) -> Result<f64> {
+async fn time_script(world: &E2eWorld, cluster: &Cluster, script: &str) -> Result<f64> {
     let script = format!("a=$(date +%s%N); {script}; echo $(( ($(date +%s%N) - a) / 1000000 ))");
     Ok(run_in_member(world, cluster, &["bash", "-ec", &script]).await?.trim().parse::<f64>()? / 1000.0)
 }
@@ -167,7 +167,7 @@ async fn restore(world: &E2eWorld, cluster: &Cluster, rep: u32, before: &str, la
     Ok(seconds)
 }
 
-pub(super) async fn delay_store(world: &E2eWorld, cluster: &Cluster, round_trip: u64) -> Result<()> {
+pub(crate) async fn delay_store(world: &E2eWorld, cluster: &Cluster, round_trip: u64) -> Result<()> {
     let line =
         format!("setsid -f {} delay-line {round_trip} > /dev/null 2>&1", std::env::current_exe()?.display());
     store::run_beside(world, &cluster.namespace, &line).await?;

@@ -16,16 +16,16 @@ const NOTE_VERSION: &str = "ALTER TABLE pgbench_history ADD at timestamptz DEFAU
 const INSERT: &str = "INSERT INTO pgbench_history DEFAULT VALUES;\n\\sleep 200 ms\n";
 
 #[derive(Clone, Copy)]
-pub(super) enum Workload {
+pub(crate) enum Workload {
     Standard,
     /// 20 single statements a second. Unlike open transactions, they also outlive a crash.
     Inserts,
 }
 
-pub(super) struct Writers<'a>(Pgbench<'a>);
+pub(crate) struct Writers<'a>(Pgbench<'a>);
 
 impl<'a> Writers<'a> {
-    pub(super) async fn start(bench: &'a Workbench<'_>, uri: &str, workload: Workload) -> Result<Self> {
+    pub(crate) async fn start(bench: &'a Workbench<'_>, uri: &str, workload: Workload) -> Result<Self> {
         let option = match workload {
             Workload::Standard => {
                 bench.create_tables(uri).await?;
@@ -42,7 +42,7 @@ impl<'a> Writers<'a> {
     }
 
     /// Fails unless every client has stayed, and the table has exactly the acknowledged rows.
-    pub(super) async fn finish(self, world: &E2eWorld, cluster: &Cluster) -> Result<()> {
+    pub(crate) async fn finish(self, world: &E2eWorld, cluster: &Cluster) -> Result<()> {
         let acknowledged = self.0.finish().await?;
         // A roll-out may change the leader meanwhile.
         let compare = async || ensure_rows(world, cluster, acknowledged).await.map(Ok);
@@ -51,7 +51,7 @@ impl<'a> Writers<'a> {
 }
 
 /// Waits for the first row of the version `to`, and returns the time since the last row of the older one.
-pub(super) async fn measure_pause(world: &E2eWorld, cluster: &Cluster, to: i32) -> Result<Duration> {
+pub(crate) async fn measure_pause(world: &E2eWorld, cluster: &Cluster, to: i32) -> Result<Duration> {
     let query = format!(
         "SELECT extract(epoch FROM min(at) FILTER (WHERE major = {to}) - max(at) FILTER (WHERE major < {to}))
         FROM pgbench_history"
