@@ -111,4 +111,42 @@ mod tests {
             assert_eq!(termination.may_end(&view, work, start.after(MAX_LINGER)), ends, "{work:?}");
         }
     }
+
+    /// The view of `pg-0` while its pod and that of `pg-2` terminate.
+    fn terminating(leader: u64, postgres: Postgres, peer_terminates: bool) -> View {
+        let mut view = fixtures::view(fixtures::record(leader, 3), postgres);
+        view.terminating = true;
+        view.peers.extend([
+            fixtures::peer(1, |said| said.terminating = peer_terminates),
+            fixtures::peer(2, |said| said.terminating = true),
+        ]);
+        view
+    }
+
+    fn stopped(was_standby: bool, clean: bool) -> Postgres {
+        Postgres::Stopped(ha::Stopped { timeline: ha::Timeline(1), was_standby, clean, end: None })
+    }
+
+    #[test]
+    fn k4_a_former_leader_waits_for_kube_proxy_only_if_a_peer_stays() {
+        for all_terminate in [false, true] {
+            let view = terminating(1, stopped(false, true), all_terminate);
+            let mut termination = PodTermination { routed_at: Some(Instant(1)), ..PodTermination::default() };
+            assert_eq!(termination.may_end(&view, Work::None, Instant(1)), all_terminate);
+            assert!(termination.may_end(&view, Work::None, Instant(1).after(PROXY_DELAY)));
+        }
+    }
+
+    #[test]
+    fn a_leader_without_a_peer_that_stays_remains_only_to_record_a_clean_stop() {
+        for (postgres, all_terminate, ends) in [
+            (stopped(false, true), true, false),
+            (stopped(false, false), true, true),
+            (stopped(true, true), true, true),
+            (stopped(false, false), false, false),
+        ] {
+            let view = terminating(0, postgres, all_terminate);
+            assert_eq!(PodTermination::default().may_end(&view, Work::None, Instant(1)), ends, "{view:?}");
+        }
+    }
 }

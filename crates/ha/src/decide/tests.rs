@@ -16,6 +16,7 @@ mod repair;
 mod requests;
 mod shadow;
 mod switchover;
+mod termination;
 mod unfinished_rewind;
 mod unresponsive_server;
 mod upgrade;
