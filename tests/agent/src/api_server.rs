@@ -101,6 +101,13 @@ impl FakeApiServer {
         self.store.state.lock().unwrap().refused_names = names;
     }
 
+    /// Every version that an object has had, the oldest first.
+    pub fn versions(&self, resource: &str, name: &str) -> Vec<Value> {
+        let content = self.store.state.lock().unwrap();
+        let events = content.events.iter().filter(|event| event.resource == resource && event.name == name);
+        events.map(|event| event.object.clone()).collect()
+    }
+
     pub fn request_count(&self) -> usize {
         self.store.state.lock().unwrap().request_count
     }

@@ -7,6 +7,7 @@
 pub(crate) mod drops;
 pub(crate) mod logins;
 pub(crate) mod logs;
+pub(crate) mod neighbours;
 
 use api::databases::{
     Extension, FIRST_FORMAT, FORMAT, Mark, Namespaces, WantedDatabase, WantedObjects, WantedPassword,

@@ -48,6 +48,7 @@ pub(crate) fn main() -> ExitCode {
             on_new_cluster("passwords", passwords::scenario),
             on_new_cluster("collations", collations::scenario).with_kind("long major=17"),
             on_new_cluster("databases", databases::scenario),
+            on_new_cluster("one-more-role", databases::neighbours::scenario),
             on_new_cluster("team-logins", databases::logins::scenario),
             on_new_cluster("withdrawn-drops", databases::drops::scenario).with_kind("long"),
             on_new_cluster("parameters-missing-library", parameters::missing_library_is_refused),

@@ -5,6 +5,7 @@
 mod drops;
 mod edits;
 mod independence;
+mod neighbours;
 mod options;
 mod placeholders;
 mod standby_site;
@@ -18,7 +19,7 @@ use std::{
 
 use crate::{
     common::{MINIMAL, cluster},
-    fake_api::{failure, fake_api},
+    fake_api::{RequestLog, failure, fake_api},
 };
 use api::{AgentRevision, databases::WantedObjects};
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -86,8 +87,12 @@ impl InMemoryApiServer {
     }
 
     fn context(&self) -> DatabasesContext {
+        self.logging_context().0
+    }
+
+    fn logging_context(&self) -> (DatabasesContext, RequestLog) {
         let server = self.clone();
-        let (calls, _) = fake_api(move |request| {
+        let (calls, requests) = fake_api(move |request| {
             let path = request.uri().path();
             let applies = |it: &&mut Refusal| request.method() == it.method && path.contains(it.path);
             if let Some(refusal) = server.1.lock().unwrap().iter_mut().find(applies) {
@@ -100,7 +105,8 @@ impl InMemoryApiServer {
                 None => failure(404, "NotFound", ""),
             }
         });
-        DatabasesContext::new(calls.clone(), EventRecorder::new(calls, "matriarch-operator", "test"))
+        let events = EventRecorder::new(calls.clone(), "matriarch-operator", "test");
+        (DatabasesContext::new(calls, events), requests)
     }
 
     fn put(&self, key: &str, mut object: Value) {

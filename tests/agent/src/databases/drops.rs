@@ -5,7 +5,7 @@ use api::databases::{FIRST_FORMAT, WantedDatabase, WantedObjects};
 use postgres::Session;
 use serde_json::json;
 
-use super::{mark, reported, request_objects, role};
+use super::{mark, reported, reports, request_objects, role};
 use crate::objects;
 use crate::test_cluster::{POLL_INTERVAL, TestCluster, WAIT_TIMEOUT, until};
 
@@ -59,7 +59,9 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     wanted.databases.clear();
     objects::put_databases_secret(&cluster.api, &serde_json::to_string(&wanted)?);
     drop(client);
-    await_attempt(cluster, "resumed").await?;
+    // The databases leave the report only after the attempt that had their drops.
+    let only_role = json!([{"uid": "r", "digest": "resumed"}]);
+    until("the next attempt", || reports(cluster, "pg-0", &only_role)).await?;
     if count_databases(&observer).await? == 0 {
         faults.push("a withdrawn drop was carried out");
     }
