@@ -47,7 +47,7 @@ enum Benchmark {
     Tuning(ForwardedArguments),
     /// Measures how long a switchover with many dirty pages stops writes on a disk of limited speed.
     DirtyPages(dirty_pages::Arguments),
-    /// Compares an import with `pg_dump` and `pg_restore`: time, memory and disk.
+    /// Compares an import with pgcopydb: time, memory and disk.
     Import(import::Arguments),
     /// Times switchovers and promotions of standby sites, and what a promotion loses.
     Sites,

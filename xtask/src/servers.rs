@@ -67,11 +67,7 @@ pub(crate) fn ensure(wanted: impl Fn(u8) -> bool) -> Result<Vec<ServerRoot>> {
     let cache = Cache::open()?;
     let mut servers = Vec::new();
     for (major, archive) in images::postgres(&cache, wanted)? {
-        // The archive's name is enough as a cache key, because it contains a hash of the image's inputs.
-        let key = Key::new("servers 1").with(archive.to_string_lossy().as_bytes());
-        let root =
-            cache.ensure("servers", &major.to_string(), &key, "", |root| unpack(major, &archive, root))?;
-        servers.push(ServerRoot { major, root });
+        servers.push(ServerRoot::of_image(&cache, &major.to_string(), major, &archive)?);
     }
     ensure!(!servers.is_empty(), "the tests have no servers of that major version");
     Ok(servers)
@@ -100,6 +96,14 @@ pub(crate) fn ensure_source(cache: &Cache, major: u8) -> Result<PathBuf> {
 }
 
 impl ServerRoot {
+    /// Unpacks `archive`, unless the cache has it under `name`.
+    pub(crate) fn of_image(cache: &Cache, name: &str, major: u8, archive: &Path) -> Result<Self> {
+        // The archive's name is enough as a cache key, because it contains a hash of the image's inputs.
+        let key = Key::new("servers 1").with(archive.to_string_lossy().as_bytes());
+        let root = cache.ensure("servers", name, &key, "", |root| unpack(major, archive, root))?;
+        Ok(Self { major, root })
+    }
+
     /// A command that runs a program inside this root file system. The caller appends the program.
     pub(crate) fn runner(&self) -> Result<Command> {
         let mut runner = Command::new("unshare");

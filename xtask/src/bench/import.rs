@@ -7,29 +7,46 @@ use std::process::ExitCode;
 use anyhow::{Context, Result};
 
 use crate::cache::Cache;
-use crate::images::DEFAULT_MAJOR;
-use crate::{servers, workspace};
+use crate::images::debian;
+use crate::servers::{self, ServerRoot};
+use crate::{packages, workspace};
+
+/// The version of Debian 13, whose pgcopydb is the peer.
+const MAJOR: u8 = 17;
 
 #[derive(clap::Args)]
 pub(crate) struct Arguments {
-    /// The sizes of the eight tables together, without their indexes. The disk needs five times as much.
-    #[arg(long, default_value = "1024,2048", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    /// Eight equal tables; eight with 90 % of the rows in one; or small ones, 5000 in 1500 MB.
+    #[arg(long, default_value = "equal,dominant,many", value_delimiter = ',', value_parser = ["equal", "dominant", "many"])]
+    inputs: Vec<String>,
+    /// The sizes of the tables together, without their indexes. The disk needs four times as much.
+    #[arg(long, default_value = "150,1500", value_delimiter = ',', value_parser = clap::value_parser!(u32).range(1..=100_000))]
     megabytes: Vec<u32>,
-    /// How often each method copies each size.
+    /// Draws the rows, and the sizes of the small tables.
+    #[arg(long, default_value_t = 1)]
+    seed: u16,
+    /// How often each method copies each input.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     reps: u32,
-    /// Major version of PostgreSQL.
-    #[arg(long, default_value_t = DEFAULT_MAJOR)]
-    major: u8,
+    /// Lets pgcopydb load a server without durability, as the import does.
+    #[arg(long)]
+    tuned: bool,
+    /// The cargo profile of the agent. No row passes through it, but it parses the source's catalog.
+    #[arg(long, default_value = "release")]
+    profile: String,
 }
 
 pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
-    // No row passes through the agent, so it needs no optimisation.
-    let program = workspace::program("matriarch-agent-tests", "dev")?;
-    let mut runner = servers::of_major(wanted.major)?.runner()?;
-    let disk = tempfile::tempdir_in(Cache::open()?.root()).context("making a directory for the servers")?;
+    let program = workspace::program("matriarch-agent-tests", &wanted.profile)?;
+    packages::ensure_installed()?;
+    let cache = Cache::open()?;
+    let image = debian::of_major(MAJOR)?.ensure_with_pgcopydb(&cache)?;
+    let mut runner = ServerRoot::of_image(&cache, "pgcopydb", MAJOR, &image)?.runner()?;
+    let disk = tempfile::tempdir_in(cache.root()).context("making a directory for the servers")?;
     fs::set_permissions(&disk, Permissions::from_mode(0o1777)).context("opening it to the servers' user")?;
     runner.env(servers::DISK, disk.path());
-    runner.arg(program.get_program()).args(["import-bench", &format!("--reps={}", wanted.reps)]);
+    runner.arg(program.get_program()).arg("import-bench").args(wanted.tuned.then_some("--tuned"));
+    runner.args([format!("--reps={}", wanted.reps), format!("--seed={}", wanted.seed)]);
+    runner.args(wanted.inputs.iter().map(|input| format!("--inputs={input}")));
     super::run_program(runner.args(wanted.megabytes.iter().map(|size| format!("--megabytes={size}"))))
 }

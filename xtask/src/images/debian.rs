@@ -103,6 +103,11 @@ impl PostgresImage {
         Ok((reference, archive))
     }
 
+    /// Returns the archive of an image that also has pgcopydb, with which `bench import` compares.
+    pub(crate) fn ensure_with_pgcopydb(&self, cache: &Cache) -> Result<PathBuf> {
+        self.ensure_with(cache, "pgcopydb", &format!("rig.test/pgcopydb:{}", self.major), &["pgcopydb"])
+    }
+
     fn ensure_with(&self, cache: &Cache, name: &str, reference: &str, packages: &[&str]) -> Result<PathBuf> {
         let arguments = self.arguments(packages);
         let config = self.config();

@@ -1,5 +1,6 @@
-//! Compares an import with `pg_dump` and `pg_restore`, from the same source and on the same disk.
+//! Compares an import with pgcopydb, from the same source and on the same disk.
 
+mod inputs;
 mod peaks;
 
 use std::fmt::Write as _;
@@ -16,11 +17,10 @@ use super::source::{PLAIN_SOURCE, SOURCE_HOST, SOURCE_PASSWORD, SOURCE_PORT, Sou
 use crate::member::LocalMember;
 use crate::suite::{NETWORK, runtime};
 use crate::test_cluster::{TestCluster, postgres_binaries};
+use inputs::Input;
 use peaks::{PeakSampler, Peaks};
 
-const TABLES: u32 = 8;
-/// Without indexes.
-const ROWS_PER_MEGABYTE: u32 = 5504;
+const JOBS: u32 = 4;
 /// Every target has these.
 const PARAMETERS: [(&str, &str); 6] = [
     ("shared_buffers", "128MB"),
@@ -35,67 +35,73 @@ const TUNING: &str = "fsync = off\nfull_page_writes = off\nwal_level = minimal\n
 #[derive(Parser)]
 struct Arguments {
     #[arg(long)]
+    inputs: Vec<Input>,
+    #[arg(long)]
     megabytes: Vec<u32>,
     #[arg(long)]
+    seed: u16,
+    #[arg(long)]
     reps: usize,
+    #[arg(long)]
+    tuned: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Method {
     Import,
-    Dump,
-    TunedDump,
+    Pgcopydb,
 }
 
-const METHODS: [(Method, &str); 3] =
-    [(Method::Import, "import"), (Method::Dump, "dump"), (Method::TunedDump, "tuned dump")];
+const METHODS: [(Method, &str); 2] = [(Method::Import, "import"), (Method::Pgcopydb, "pgcopydb")];
 
 struct Measurement {
     whole: Duration,
-    /// Only `pg_dump` and `pg_restore`.
-    dump_and_restore: Option<Duration>,
+    pgcopydb_alone: Option<Duration>,
     peaks: Peaks,
 }
 
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse_from(std::env::args().skip(1));
     println!(
-        "All methods read {TABLES} tables with two indexes each over TLS, into a server with checksums and {}.\n\
-         import: 4 jobs, from the start of the member until it leads.\n\
-         dump: initdb, pg_dump -Fd -j4, pg_restore -j4, vacuumdb -Z -j4, a clean stop and sync.\n\
-         tuned dump: the same with pg_dump -Z0 --no-sync, and {}.\n\
-         Times are medians with their range. Memory is anonymous and resident, so without shared buffers.\n\
+        "Both methods read tables with two indexes each over TLS, with {JOBS} jobs, into a server with checksums and {}.\n\
+         import: from the start of the member until it leads.\n\
+         pgcopydb: initdb, a clone that splits tables above one job's share, a clean stop, sync and a start.\n\
+         Its server also has: {}.\n\
+         The seed is {}. Times are medians with their range. Memory is anonymous and resident, so without shared buffers.\n\
          Extra disk is the peak above the final size, without WAL.\n",
         PARAMETERS.map(|(name, value)| format!("{name} = {value}")).join(", "),
-        TUNING.trim().replace('\n', ", "),
+        if arguments.tuned { TUNING.trim().replace('\n', ", ") } else { "the default durability".to_owned() },
+        arguments.seed,
     );
     println!(
-        "| tables, MB | method | whole, s | pg_dump and pg_restore alone, s | memory of agent and clients, MB \
-         | of the server, MB | extra disk, MB | WAL, MB |\n|---|---|---|---|---|---|---|---|"
+        "| input | tables | MB | method | whole, s | pgcopydb alone, s | memory of agent and clients, MB \
+         | of the server, MB | extra disk, MB | WAL, MB |\n|---|---|---|---|---|---|---|---|---|---|"
     );
-    for megabytes in arguments.megabytes {
-        if let Err(error) = measure_size(megabytes, arguments.reps) {
-            eprintln!("error: {error:#}");
-            return ExitCode::FAILURE;
+    for &megabytes in &arguments.megabytes {
+        for &input in &arguments.inputs {
+            if let Err(error) = measure_input(input, megabytes, &arguments) {
+                eprintln!("error: {error:#}");
+                return ExitCode::FAILURE;
+            }
         }
     }
     ExitCode::SUCCESS
 }
 
-fn measure_size(megabytes: u32, reps: usize) -> Result<()> {
+fn measure_input(input: Input, megabytes: u32, arguments: &Arguments) -> Result<()> {
     const SIZE: &str = "SELECT sum(pg_table_size(relid))::int8 >> 20 FROM pg_stat_user_tables";
-    let source = runtime().block_on(filled_source(megabytes))?;
-    let size = runtime().block_on(source.admin().sql("shop", SIZE))?;
-    let timeout = Duration::from_secs(120 + u64::from(megabytes));
+    let source = runtime().block_on(filled_source(input, megabytes, arguments.seed))?;
+    let (size, tables) = (runtime().block_on(source.admin().sql("shop", SIZE))?, input.tables(megabytes));
+    let timeout = Duration::from_secs((120 + megabytes + tables / 4).into());
     let mut all = Vec::new();
-    for rep in 0..reps {
+    for rep in 0..arguments.reps {
         // Each repetition begins with another method.
         for (method, name) in METHODS.into_iter().cycle().skip(rep).take(METHODS.len()) {
             sync_disk()?;
             let measure = Box::pin(async {
                 match method {
                     Method::Import => import(&source).await,
-                    Method::Dump | Method::TunedDump => dump(&source, method == Method::TunedDump).await,
+                    Method::Pgcopydb => pgcopydb(&source, megabytes, arguments.tuned).await,
                 }
             });
             // A runtime of its own ends the API server of each cluster.
@@ -107,11 +113,13 @@ fn measure_size(megabytes: u32, reps: usize) -> Result<()> {
     for (method, name) in METHODS {
         let runs = || all.iter().filter(|it| it.0 == method).map(|it| &it.1);
         let whole = median_and_range(runs().map(|it| it.whole).collect());
-        let alone = median_and_range(runs().filter_map(|it| it.dump_and_restore).collect());
+        let alone = median_and_range(runs().filter_map(|it| it.pgcopydb_alone).collect());
         let peaks = runs().map(|it| it.peaks).fold(Peaks::default(), Peaks::max);
         let [clients, server, disk, wal] =
             [peaks.clients, peaks.server, peaks.disk, peaks.wal].map(|it| it >> 20);
-        println!("| {size} | {name} | {whole} | {alone} | {clients} | {server} | {disk} | {wal} |");
+        println!(
+            "| {input:?} | {tables} | {size} | {name} | {whole} | {alone} | {clients} | {server} | {disk} | {wal} |"
+        );
     }
     Ok(())
 }
@@ -124,22 +132,10 @@ fn median_and_range(mut times: Vec<Duration>) -> String {
     format!("{median:.1} ({shortest:.1} to {longest:.1})")
 }
 
-async fn filled_source(megabytes: u32) -> Result<SourceServer> {
+async fn filled_source(input: Input, megabytes: u32, seed: u16) -> Result<SourceServer> {
     let source = SourceServer::create(SourceOptions { settings: TUNING, ..PLAIN_SOURCE }).await?;
-    let (admin, rows) = (source.admin(), megabytes * (ROWS_PER_MEGABYTE / TABLES));
-    admin.sql("postgres", SHOP_AND_OWNER).await?;
-    let fill = async |table| {
-        let script = format!(
-            "SET ROLE shop;
-             CREATE TABLE t{table} AS SELECT i::int8 id, hashint4(i) customer, now() - i * interval '1s' created,
-               (i % 100000 / 100.0)::numeric(10, 2) amount, repeat(md5(i::text), 4) note FROM generate_series(1, {rows}) i;
-             ALTER TABLE t{table} ADD PRIMARY KEY (id);
-             CREATE INDEX ON t{table} (customer)"
-        );
-        admin.sql("shop", &script).await
-    };
-    futures::future::try_join_all((0..TABLES).map(fill)).await?;
-    admin.sql("shop", "VACUUM (FREEZE, ANALYZE); CHECKPOINT").await?;
+    source.admin().sql("postgres", SHOP_AND_OWNER).await?;
+    input.fill(&source.admin(), megabytes, seed).await?;
     Ok(source)
 }
 
@@ -149,45 +145,47 @@ async fn import(source: &SourceServer) -> Result<Measurement> {
     cluster.members = cluster.members.drain(..).map(LocalMember::unwatched).collect();
     request_import(&cluster, source, "shop", "shop");
     let parameters: Map<String, Value> = PARAMETERS.iter().map(|it| (it.0.into(), it.1.into())).collect();
-    cluster.change_settings(&json!({"postgres": {"parameters": parameters}, "import": {"jobs": 4}}));
+    cluster.change_settings(&json!({"postgres": {"parameters": parameters}, "import": {"jobs": JOBS}}));
 
     let (began, sampler) = (Instant::now(), PeakSampler::start(cluster.root()));
     cluster.member("pg-0").start();
     wait_for_leader(&cluster).await.inspect_err(|_| cluster.print_logs())?;
-    let measured = Measurement { whole: began.elapsed(), dump_and_restore: None, peaks: sampler.finish() };
+    let measured = Measurement { whole: began.elapsed(), pgcopydb_alone: None, peaks: sampler.finish() };
     ensure_complete(source, &Endpoint::superuser_of(cluster.member("pg-0"))).await?;
     Ok(measured)
 }
 
-async fn dump(source: &SourceServer, is_tuned: bool) -> Result<Measurement> {
+async fn pgcopydb(source: &SourceServer, megabytes: u32, is_tuned: bool) -> Result<Measurement> {
     let mut settings = if is_tuned { TUNING.to_owned() } else { String::new() };
     for (name, value) in PARAMETERS {
         writeln!(settings, "{name} = {value}")?;
     }
-    let began = Instant::now();
-    let target =
-        SourceServer::create(SourceOptions { port: SOURCE_PORT + 1, settings: &settings, ..PLAIN_SOURCE })
-            .await?;
-    let (admin, archive) = (target.admin(), target.directory().join("dump"));
+    let (began, port) = (Instant::now(), SOURCE_PORT + 1);
+    let target = SourceServer::create(SourceOptions { port, settings: &settings, ..PLAIN_SOURCE }).await?;
+    let (admin, work) = (target.admin(), target.directory().join("pgcopydb"));
     let sampler = PeakSampler::start(target.directory());
     admin.sql("postgres", SHOP_AND_OWNER).await?;
 
-    let dump_began = Instant::now();
-    let mut dump =
-        Endpoint::new(SOURCE_HOST, SOURCE_PORT, "shop", SOURCE_PASSWORD).command("pg_dump", "shop");
-    if is_tuned {
-        dump.args(["--compress=0", "--no-sync"]);
-    }
-    output_of(dump.args(["--format=directory", "--jobs=4", "--file"]).arg(&archive)).await?;
-    output_of(admin.command("pg_restore", "shop").args(["--jobs=4", "--dbname=shop"]).arg(&archive)).await?;
-    let dump_and_restore = Some(dump_began.elapsed());
+    let mut clone =
+        Endpoint::new(SOURCE_HOST, SOURCE_PORT, "shop", SOURCE_PASSWORD).command("/usr/bin/pgcopydb", "shop");
+    // After a failure, it ends its whole process group.
+    clone.process_group(0).env("PATH", postgres_binaries().directory()).env("XDG_DATA_HOME", &work);
+    // `--skip-analyze` concerns the source, which has its statistics. The copy is analysed.
+    clone.args(["clone", "--fail-fast", "--skip-analyze", "--dir"]).arg(&work);
+    clone.arg(format!("--source=host={SOURCE_HOST} port={SOURCE_PORT} user=shop dbname=shop"));
+    clone
+        .arg(format!("--target=host={} port={port} user=postgres dbname=shop", target.directory().display()));
+    clone.args(["table", "index", "restore"].map(|kind| format!("--{kind}-jobs={JOBS}")));
+    clone.arg(format!("--split-tables-larger-than={}MB", megabytes.div_ceil(JOBS)));
+    let clone_began = Instant::now();
+    output_of(&mut clone).await?;
+    let pgcopydb_alone = Some(clone_began.elapsed());
 
-    output_of(admin.command("vacuumdb", "shop").args(["--analyze-only", "--jobs=4"])).await?;
-    std::fs::remove_dir_all(archive)?;
+    std::fs::remove_dir_all(work)?;
     target.stop().await?;
     sync_disk()?;
     target.start().await?;
-    let measured = Measurement { whole: began.elapsed(), dump_and_restore, peaks: sampler.finish() };
+    let measured = Measurement { whole: began.elapsed(), pgcopydb_alone, peaks: sampler.finish() };
     ensure_complete(source, &admin).await?;
     Ok(measured)
 }

@@ -66,7 +66,7 @@ pub(super) struct PeakSampler {
 }
 
 impl PeakSampler {
-    /// `target` holds the new server's data and any dump.
+    /// `target` holds the new server's data and the files of the copying program.
     pub(super) fn start(target: &Path) -> Self {
         let ((running, ended), target) = (mpsc::channel(), target.to_owned());
         let thread = std::thread::spawn(move || {
