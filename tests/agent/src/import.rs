@@ -13,6 +13,7 @@ mod retries;
 mod secrets;
 mod silence;
 mod source;
+mod unlogged_load;
 
 use anyhow::{Result, ensure};
 use libtest_mimic::Trial;
@@ -29,6 +30,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         retries::trials(),
         secrets::trials(),
         silence::trials(),
+        unlogged_load::trials(),
         // The control case of all tests that compare.
         vec![on_import("differences-are-noticed", differences_are_noticed).with_kind("long")],
     ];

@@ -4,6 +4,7 @@ mod contents;
 mod differences;
 mod failures;
 mod fixture;
+mod large_tables;
 mod live_source;
 mod obstacles;
 mod rights;
