@@ -41,10 +41,12 @@ pub(super) async fn a_write_gives_what_it_gives_directly(cluster: &ProxiedCluste
         ensure!(rows == expected, "{sql}: {rows:?} instead of {expected:?}");
     }
 
-    // Such a write has no ticket, so it must not run again on the next primary.
     proxied.run(SCRIPT[0]).await?;
     proxied.run(SCRIPT[1]).await?;
     proxied.run("SELECT 1").await?;
+    Box::pin(execute_after_many_names(cluster)).await?;
+
+    // Such a write has no ticket, so it must not run again on the next primary.
     direct.run("BEGIN; LOCK ruled").await?;
     let admin = cluster.admin().await?;
     let kill = async {
@@ -55,5 +57,19 @@ pub(super) async fn a_write_gives_what_it_gives_directly(cluster: &ProxiedCluste
     proxied.send(&query(SCRIPT[2])).await?;
     let (last, ()) = tokio::try_join!(proxied.read_to_end(), kill)?;
     ensure!(last.sqlstate() == "08007", "{last:?}");
+    Ok(())
+}
+
+/// A session notes 4096 names, and forgets none while it has a prepared statement. `ruled` comes too late for that.
+async fn execute_after_many_names(cluster: &ProxiedCluster) -> Result<()> {
+    let mut proxied = cluster.session(0, &[]).await?;
+    proxied.run("PREPARE early AS SELECT 1").await?;
+    for batch in 0..3 {
+        let columns: Vec<_> = (0..1500).map(|column| format!("1 AS c{batch}_{column}")).collect();
+        proxied.run(&format!("SELECT {}", columns.join(", "))).await?;
+    }
+    proxied.run("PREPARE late AS INSERT INTO ruled VALUES (6)").await?;
+    let answers = proxied.run("EXECUTE late").await?;
+    ensure!(answers.body(b'D').is_some(), "the rule's row is missing: {answers:?}");
     Ok(())
 }
