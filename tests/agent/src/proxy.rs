@@ -10,6 +10,7 @@ mod logins;
 mod lost_blocks;
 mod lost_data;
 mod ordinary_sessions;
+mod overload;
 mod pooled_rights;
 mod protocol;
 mod raw_client;
@@ -60,6 +61,9 @@ const TESTS: &[(&str, Test)] = &[
     ("pooling", |it| Box::pin(protocol::pooling::clients_share_a_connection(it))),
     ("pooling-order", |it| Box::pin(pool_upkeep::clients_keep_their_order_at_the_servers_limit(it))),
     ("pooling-reset", |it| Box::pin(pool_upkeep::no_request_runs_without_its_reset(it))),
+    ("overload-logins", |it| Box::pin(overload::logins_queue_for_a_busy_agent(it))),
+    ("overload-pools", |it| Box::pin(overload::pools_take_turns_at_a_limit(it))),
+    ("overload-carried", |it| Box::pin(overload::idle_sessions_keep_their_places(it))),
     ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
     ("protocol-hold", |it| Box::pin(protocol::cancel::requests_and_logins_wait_for_a_primary(it))),
     ("protocol-guards", |it| Box::pin(protocol::guards::only_the_announced_primary_is_used(it))),
@@ -99,6 +103,7 @@ const LONG_TESTS: &[(&str, Test)] = &[
     }),
     ("pooling-scan", |it| Box::pin(pool_upkeep::an_idle_client_repeats_a_failed_first_scan(it))),
     ("pooling-failover", |it| Box::pin(pool_upkeep::logins_across_a_failover_stay_within_the_pool(it))),
+    ("overload-proxies", |it| Box::pin(overload::another_proxy_gives_up_its_idle_connection(it))),
     ("sidecar", |it| Box::pin(logins::a_sidecar_serves_only_its_pod(it))),
     ("sidecar-limit", |it| Box::pin(agent_port::one_sidecar_too_many_is_refused(it))),
     ("login-new-authority", |it| Box::pin(logins::a_login_outlives_a_change_of_authorities(it))),

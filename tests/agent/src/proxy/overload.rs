@@ -1,0 +1,136 @@
+//! Who is served when the agent or the server has too little for all.
+
+use std::cell::Cell;
+
+use anyhow::{Context as _, Result, ensure};
+use futures::future::try_join_all;
+
+use super::clients::sqlstate;
+use super::fixture::{LocalProxy, ProxiedCluster, eventually};
+use super::protocol::probes::{metric, wait_for_metric};
+use super::raw_client::{RawClient, Security, V3_0, message, query, startup};
+
+const NO_PRIMARY: &str = "logins_total{result=\"no_primary\"}";
+
+/// Each name has a pool of its own.
+async fn log_in_as(cluster: &ProxiedCluster, name: &str) -> Result<RawClient> {
+    let mut client = RawClient::connect(cluster, cluster.proxy(0).address, Security::Plain).await?;
+    let greeting = client.log_in(V3_0, &[("application_name", name)]).await?;
+    ensure!(greeting.body(b'Z').is_some(), "no login for {name}: {greeting:?}");
+    Ok(client)
+}
+
+async fn expect_too_many(cluster: &ProxiedCluster, proxy: &LocalProxy, cause: &str) -> Result<()> {
+    let mut client = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
+    let refusal = client.log_in(V3_0, &[]).await?;
+    ensure!(refusal.sqlstate() == "53300" && refusal.error_text().contains(cause), "{cause}: {refusal:?}");
+    ensure!(metric(proxy, NO_PRIMARY).await? == 0);
+    Ok(())
+}
+
+pub(super) async fn logins_queue_for_a_busy_agent(cluster: &ProxiedCluster) -> Result<()> {
+    const CLIENTS: u64 = 12;
+    cluster.start_leader().await?;
+    let limit = format!("--max-logins={CLIENTS}");
+    let proxy = cluster.start_proxy(0, &["--hold-timeout-ms=600000", &limit]).await?;
+    let impatient = cluster.start_proxy(1, &["--hold-timeout-ms=1000"]).await?;
+
+    // These get their challenges and never answer. They are more than the proxy asks the agent about at once.
+    let first = message(b'p', b"SCRAM-SHA-256\0\0\0\0\x0bn,,n=,r=abc");
+    let mut silent = Vec::new();
+    for _ in 0..8 {
+        let mut client = RawClient::connect(cluster, proxy.address, Security::Plain).await?;
+        client.send(&[&startup(V3_0, &[])[..], &first].concat()).await?;
+        client.read_until(b'R').await?;
+        client.read_until(b'R').await.context("no challenge")?;
+        silent.push(client);
+    }
+
+    // The agent reads this table for each login.
+    let locker = cluster.admin().await?;
+    locker.batch_execute("BEGIN; LOCK pg_auth_members").await?;
+    let overload = async {
+        expect_too_many(cluster, &impatient, "agent").await?;
+        wait_for_metric(&proxy, "waiting_logins", CLIENTS).await?;
+        // The newcomer must not take the place of a login that has waited.
+        expect_too_many(cluster, &proxy, "too many logins at once").await?;
+        Ok(locker.batch_execute("COMMIT").await?)
+    };
+    tokio::try_join!(try_join_all((0..CLIENTS).map(|_| cluster.client())), overload)?;
+    ensure!(metric(&proxy, "waiting_logins").await? == 0);
+    Ok(())
+}
+
+pub(super) async fn pools_take_turns_at_a_limit(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    cluster.admin().await?.batch_execute("ALTER ROLE app CONNECTION LIMIT 1").await?;
+    let proxy = cluster.start_proxy(0, &["--pool-size=1"]).await?;
+    let mut worker = log_in_as(cluster, "worker").await?;
+    worker.run("CREATE SEQUENCE turns").await?;
+
+    // The only connection is never idle for long.
+    let is_done = Cell::new(false);
+    let work = async {
+        while !is_done.get() {
+            worker.run("SELECT pg_sleep(0.01)").await?;
+        }
+        anyhow::Ok(())
+    };
+    let join = async {
+        let mut others = Vec::new();
+        for name in ["first", "second", "third"] {
+            let mut client = log_in_as(cluster, name).await?;
+            client.run("SELECT 1").await?;
+            others.push(client);
+        }
+        is_done.set(true);
+        Ok(others)
+    };
+    let ((), mut others) = tokio::try_join!(work, join)?;
+
+    worker.run("BEGIN; SELECT 1").await?;
+    let impatient = cluster.start_proxy(1, &["--pool-size=1", "--hold-timeout-ms=300"]).await?;
+    expect_too_many(cluster, &impatient, "role \"app\"").await?;
+
+    let refusals = async || metric(&proxy, "server_login_failures_total").await;
+    let before = refusals().await?;
+    for client in &mut others {
+        client.send(&query("SELECT nextval('turns')")).await?;
+        eventually("a refused login", async || Ok(refusals().await? > before)).await?;
+        // The proxy has read the request once it has answered a later one.
+        worker.run("SELECT 1").await?;
+    }
+    worker.run("COMMIT").await?;
+    for (turn, client) in b"123".iter().zip(&mut others) {
+        let answers = client.read_until(b'Z').await?;
+        ensure!(answers.body(b'D').and_then(<[_]>::last) == Some(turn), "out of order: {answers:?}");
+    }
+    Ok(())
+}
+
+pub(super) async fn another_proxy_gives_up_its_idle_connection(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start_leader().await?;
+    cluster.admin().await?.batch_execute("ALTER ROLE app CONNECTION LIMIT 1").await?;
+    for number in [0, 1] {
+        cluster.start_proxy(number, &["--pool-size=1"]).await?;
+    }
+    let mut idle = cluster.session(0, &["SELECT 1"]).await?;
+    cluster.session(1, &["SELECT 1"]).await?;
+    idle.run("SELECT 1").await.map(drop)
+}
+
+pub(super) async fn idle_sessions_keep_their_places(cluster: &ProxiedCluster) -> Result<()> {
+    cluster.start().await?;
+    cluster.admin().await?.batch_execute("ALTER ROLE app CONNECTION LIMIT 3").await?;
+    let mut carried = Vec::new();
+    for _ in 0..2 {
+        carried.push(cluster.session(0, &["SET work_mem = '7MB'"]).await?);
+    }
+    cluster.switch_over("pg-0", "pg-1").await?;
+    let _newcomer = cluster.client().await.context("the free place")?;
+    ensure!(sqlstate(cluster.client().await)? == "53300", "a new login has the place of a carried session");
+    for session in &mut carried {
+        ensure!(session.text("SHOW work_mem").await? == "7MB");
+    }
+    Ok(())
+}
