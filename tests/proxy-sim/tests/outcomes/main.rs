@@ -1,6 +1,8 @@
 //! One test for each row of the table of outcomes in docs/proxy.md. Each also passes the simulator's own checks,
 //! so a session that continues has the state that it had.
 
+mod round_trips;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
