@@ -59,6 +59,8 @@ pub(crate) struct RoutePublisher {
     slice_prefetch: SlicePrefetch,
     /// The last successful write of `pgwrite`. The protocol asks for it again until the watch shows it.
     published: Option<(Epoch, Instant)>,
+    /// When `pgwrite` was emptied, unless it was written since. The protocol repeats that order too.
+    retracted_at: Option<Instant>,
     /// In the order of [`DesiredRoutes::proxies`].
     proxies: [ProxySlice; 2],
     readers: DebouncedSlice,
@@ -148,6 +150,7 @@ impl RoutePublisher {
             not_before: Instant::default(),
             slice_prefetch: SlicePrefetch::default(),
             published: None,
+            retracted_at: None,
             proxies: Default::default(),
             readers: DebouncedSlice::default(),
             leaderless_status: LeaderlessStatus::default(),
@@ -272,6 +275,9 @@ impl RoutePublisher {
         match action {
             None => {}
             Some(RouteAction::Retract) => {
+                if self.retracted_at.is_some_and(|at| now.since(at) < RETRY_INTERVAL) {
+                    return;
+                }
                 let (slices, own_pod) = (self.slices.clone(), self.own_pod.clone());
                 let epoch = desired::known_epoch(view);
                 self.published = None;
@@ -288,6 +294,7 @@ impl RoutePublisher {
                 }
                 let (slices, own_pod) = (self.slices.clone(), self.own_pod.clone());
                 let seen = self.slice_prefetch.take_result(epoch);
+                self.retracted_at = None;
                 self.spawn_call("pgwrite", async move {
                     let targets = [own_pod.target()];
                     let (route, boot) = (&routes.write, own_pod.boot);
@@ -378,7 +385,8 @@ impl RoutePublisher {
             CompletedCall::Status(epoch, status) if self.written.epoch == epoch => {
                 self.written.status = Some(*status);
             }
-            CompletedCall::Retraction | CompletedCall::Label { .. } | CompletedCall::Status(..) => {}
+            CompletedCall::Retraction => self.retracted_at = Some(now),
+            CompletedCall::Label { .. } | CompletedCall::Status(..) => {}
         }
     }
 

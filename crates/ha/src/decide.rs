@@ -212,6 +212,7 @@ fn decide_by_role(ctx: &mut DecisionContext<'_>) {
     } else {
         standby::decide_as_standby(ctx);
     }
+    switchover::retract_abandoned_route(ctx);
 }
 
 /// Updates the memory from the view, for example with the peers' seals and the leader's WAL position.

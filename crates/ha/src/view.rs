@@ -363,6 +363,16 @@ impl View {
         self.terminating || self.settings.is_leaving(&self.member.name) || crate::decide::is_request_due(self)
     }
 
+    /// Whether the pods of this member and of all that could lead terminate, as in a stop or a deletion of the
+    /// cluster. No election can follow then. A member that the record names and that was not heard may stay.
+    pub fn is_cluster_ending(&self) -> bool {
+        let Some(record) = self.newest_record().filter(|_| self.terminating) else { return false };
+        let leader = record.leader.iter().map(|leader| &leader.name);
+        let mut named = record.voters().map(|voter| &voter.name).chain(leader);
+        named.all(|name| *name == self.member.name || self.peers.contains_key(name))
+            && self.peers.values().all(|peer| peer.announcement.terminating || peer.announcement.passive)
+    }
+
     /// Whether this member's peers take `standby` for one that serves readers.
     ///
     /// A standby with a closed gate lets no clients in. It is announced as `Starting`, so that the leader takes

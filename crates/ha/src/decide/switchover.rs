@@ -27,7 +27,7 @@ use crate::decision::Reason;
 use crate::record::{Handover, Record, SwitchedOver};
 use crate::rules::Rule;
 use crate::types::{Lsn, MemberId, MemberName};
-use crate::view::{Gate, Postgres, Primary, RecordView, View, Walsender};
+use crate::view::{Gate, Postgres, Primary, RecordView, Route, View, Walsender};
 use crate::wait_reasons::Awaited;
 
 use super::context::DecisionContext;
@@ -285,6 +285,20 @@ pub(super) fn switch_over(ctx: &mut DecisionContext<'_>, primary: &Primary) -> b
     let request = view.settings.switchover_in(ctx.epoch()).filter(|_| !must_leave);
     wait_for_successor(ctx, primary, request.and_then(|request| request.to.as_ref()));
     false
+}
+
+/// Empties the write route of a stopped, terminating member if no successor will replace it, because the pod stays
+/// while the route points to it (K3). The retraction that comes with the stop is not enough: the driver drops it
+/// during another API call, and a named successor may terminate before it has published its own route.
+pub(super) fn retract_abandoned_route(ctx: &mut DecisionContext<'_>) {
+    let (view, record) = (ctx.view, ctx.record());
+    let has_no_successor = record.handover.is_none() && record.leader.as_ref().is_some_and(|it| it.stopped);
+    if view.terminating
+        && matches!((&view.postgres, &view.route), (Postgres::Stopped(_), Route::Here { .. }))
+        && (has_no_successor || view.is_cluster_ending())
+    {
+        ctx.order(RouteAction::Retract);
+    }
 }
 
 fn cancel_switchover(ctx: &mut DecisionContext<'_>) {
