@@ -6,6 +6,8 @@
 //! - The record names this life as leader and does not say that it has stopped cleanly. The pod stays so
 //!   that the peers can receive this member's WAL position, which they may need to elect a leader.
 //!
+//! If the whole cluster ends, nobody is elected, and a leader stays only to record a clean stop.
+//!
 //! Once PostgreSQL is stopped, the pod stays for at most [`MAX_LINGER`]. A server without processes whose
 //! files cannot be read, as with a damaged `pg_control`, counts as stopped.
 
@@ -74,10 +76,13 @@ impl PodTermination {
         let leads = leader.is_some_and(|leader| {
             leader.member() == view.member && leader.boot == view.boot && !leader.stopped
         });
-        let another = leader.is_some_and(|leader| leader.member() != view.member);
+        let may_elect = !view.is_cluster_ending();
+        let is_clean_stop = matches!(&view.postgres, Postgres::Stopped(it) if it.clean && !it.was_standby);
+        let is_needed = leads && (may_elect || is_clean_stop);
+        let another = may_elect && leader.is_some_and(|leader| leader.member() != view.member);
         let left = |at: Instant| another && now.since(at) < PROXY_DELAY;
         let routed = matches!(view.route, ha::Route::Here { .. }) || self.routed_at.is_some_and(left);
-        lingered || !(routed || leads || work == Work::ApiCall)
+        lingered || !(routed || is_needed || work == Work::ApiCall)
     }
 }
 

@@ -191,10 +191,13 @@ fn decide_while_stopped(ctx: &mut DecisionContext<'_>, stopped: &Stopped) {
     }
 }
 
-/// How long to wait for the standbys' election, depending on how many of them are sealed.
+/// How long to wait for the standbys' election, depending on how many of them are sealed. After a recorded clean
+/// stop they have had their time, and this member needs no crash recovery.
 fn time_for_election(ctx: &DecisionContext<'_>) -> Duration {
     let record = ctx.record();
-    if record.current_electorate().is_none_or(|newest| newest.members.is_empty()) {
+    if record.current_electorate().is_none_or(|newest| newest.members.is_empty())
+        || record.leader.as_ref().is_some_and(|leader| leader.stopped)
+    {
         return Duration::ZERO;
     }
     let sealed: BTreeSet<MemberId> = ctx
@@ -261,7 +264,7 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
 fn record_clean_stop(ctx: &mut DecisionContext<'_>, since: crate::types::Instant) {
     let said = ctx.record().leader.as_ref().is_none_or(|leader| leader.stopped);
     let alone = ctx.record().current_electorate().is_none_or(|newest| newest.members.is_empty());
-    let due = since.after(if alone { Duration::ZERO } else { ELECTION_GRACE });
+    let due = if alone || ctx.view.is_cluster_ending() { since } else { since.after(ELECTION_GRACE) };
     if said || !ctx.names_this_life() {
         ctx.wait_for(Awaited::EndOfPod);
     } else if ctx.now >= due && ctx.may_swap() {

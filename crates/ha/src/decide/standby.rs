@@ -76,7 +76,10 @@ pub(super) fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
             // Commits may wait for an older electorate until the leader has removed it from the record.
             let is_listed = !ctx.is_passive()
                 && ctx.record().electorates.iter().any(|electorate| electorate.members.contains(ctx.me()));
-            if is_listed && (ctx.now.since(since) < LEAVE_TIMEOUT || leader_is_ending(ctx)) {
+            // Once the leader of an ending cluster has stopped, no commit or election can need this member.
+            let is_over = ctx.view.is_cluster_ending()
+                && ctx.leader_peer().is_some_and(|peer| is_no_primary(peer.announcement.condition));
+            if is_listed && !is_over && (ctx.now.since(since) < LEAVE_TIMEOUT || leader_is_ending(ctx)) {
                 ctx.wake_at(since.after(LEAVE_TIMEOUT));
                 return false;
             }
@@ -97,9 +100,12 @@ pub(super) fn stop_for_termination(ctx: &mut DecisionContext<'_>) -> bool {
 fn leader_is_ending(ctx: &DecisionContext<'_>) -> bool {
     ctx.leader_peer().filter(|peer| ctx.is_fresh(peer)).is_some_and(|peer| {
         let said = &peer.announcement;
-        (said.terminating || said.terminates_soon)
-            && !matches!(said.condition, Condition::Stopped | Condition::Empty | Condition::Standby)
+        (said.terminating || said.terminates_soon) && !is_no_primary(said.condition)
     })
+}
+
+fn is_no_primary(condition: Condition) -> bool {
+    matches!(condition, Condition::Stopped | Condition::Empty | Condition::Standby)
 }
 
 /// Fills an empty volume from the leader. Once the cluster has had data, initdb never runs again (K15).
