@@ -28,6 +28,7 @@ use super::asynchronous;
 use super::context::{DecisionContext, names_for};
 use super::{faulty_volume, lone_commits, placement};
 
+/// A joining standby first shows that its stream lasts, because commits would stall if they depended on it.
 const MIN_STREAMING_TIME: Duration = Duration::from_secs(1);
 /// How many bytes a standby may lag when it joins the electorate. A busy primary writes this much in seconds.
 const MAX_LAG_TO_JOIN: u64 = 16 << 20;
@@ -228,7 +229,10 @@ fn wanted_electorate(ctx: &mut DecisionContext<'_>, primary: &Primary, newest: &
         }
         let needed = streams.and_then(|sender| streaming_time_to_join(sender, primary.flushed));
         if let Some((since, needed)) = since.zip(needed) {
-            if is_urgent || now.since(since) >= needed {
+            let is_harmless = needed == MIN_STREAMING_TIME
+                && said.streams_from.as_ref() == Some(&me)
+                && can_commit_without(ctx, primary, &members, member, newest.acks);
+            if is_urgent || is_harmless || now.since(since) >= needed {
                 members.insert(member.clone());
             } else {
                 wake.push(since.after(needed));
@@ -265,6 +269,24 @@ fn streaming_time_to_join(sender: &Walsender, end: Lsn) -> Option<Duration> {
     (lag < MAX_REPLAY_LAG_TO_JOIN).then_some(MAX_REPLAY_LAG_TO_JOIN)
 }
 
+/// Whether those of `members` that stream are enough for every commit after `joining` has joined them.
+fn can_commit_without(
+    ctx: &DecisionContext<'_>,
+    primary: &Primary,
+    members: &BTreeSet<MemberId>,
+    joining: &MemberId,
+    current_acks: u32,
+) -> bool {
+    let mut all = members.clone();
+    all.insert(joining.clone());
+    let streaming = members.iter().filter(|member| is_streaming(primary, member)).count();
+    streaming >= wanted_acks(ctx, primary, &all, current_acks) as usize
+}
+
+fn is_streaming(primary: &Primary, member: &MemberId) -> bool {
+    primary.walsenders.get(&member.incarnation).is_some_and(|sender| sender.streaming)
+}
+
 fn is_going(said: &Announcement) -> bool {
     said.terminating || said.volume.is_disabled() || said.volume.repair == Some(RepairTurn::Taken)
 }
@@ -283,8 +305,7 @@ fn wanted_acks(
     members: &BTreeSet<MemberId>,
     current: u32,
 ) -> u32 {
-    let streams =
-        |member: &&MemberId| primary.walsenders.get(&member.incarnation).is_some_and(|it| it.streaming);
+    let streams = |member: &&MemberId| is_streaming(primary, member);
     let raised = current.max(placement::acks_for(ctx, members.iter().filter(streams)));
     let has_heard_all = members.iter().all(|member| ctx.view.peers.contains_key(&member.name));
     if has_heard_all { raised.min(placement::acks_for(ctx, members)) } else { raised }

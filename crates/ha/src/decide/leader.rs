@@ -100,6 +100,7 @@ fn is_changing_names(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
 /// Orders a replication slot and a database role for every peer that was heard recently, so that a peer with
 /// an empty volume can clone at once. A silent peer gets no slot, because its slot would only retain WAL.
 /// While the gate is closed, peers outside the electorate are briefly skipped, so that the gate opens sooner.
+/// They are not skipped if the gate waits for one of them to join, as in a new cluster.
 fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
     let mut members: BTreeSet<MemberId> = ctx
         .fresh_peers()
@@ -110,7 +111,9 @@ fn prepare_standbys(ctx: &mut DecisionContext<'_>, primary: &Primary) {
         .collect();
     let due = leader_opens_first_until(ctx);
     if primary.gate == Gate::Closed && ctx.now < due {
-        if let Some(newest) = ctx.record().current_electorate() {
+        if let Some(newest) = ctx.record().current_electorate()
+            && !lone_commits::lacks_acknowledgers(ctx, newest)
+        {
             members.retain(|member| newest.members.contains(member));
         }
         ctx.wake_at(due);

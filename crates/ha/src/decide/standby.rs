@@ -173,6 +173,8 @@ pub(super) fn leader_opens_first_until(ctx: &DecisionContext<'_>) -> Instant {
 /// Suppose that the leader is short of standbys: its electorate has fewer `acks` than the settings ask for.
 /// Then this member stops waiting as soon as the epoch is committed (§4 step 9). So does a member of the
 /// electorate, such as the old leader after a switchover. It waits only if the running standbys suffice.
+///
+/// An agent that has started in a committed epoch, as in a roll-out, does not wait: that epoch may be days old.
 fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     let record = ctx.record();
     let newest = record.current_electorate();
@@ -183,7 +185,8 @@ fn waits_for_gate_of_leader(ctx: &mut DecisionContext<'_>) -> bool {
     });
     let short = newest.is_none_or(|newest| newest.acks < ctx.view.settings.acks);
     let due = leader_opens_first_until(ctx);
-    if needed || (short && record.fence_xid.is_some()) || ctx.now >= due {
+    let started_in_epoch = ctx.memory.first_decision_at == Some(ctx.epoch_seen_at());
+    if needed || ((short || started_in_epoch) && record.fence_xid.is_some()) || ctx.now >= due {
         return false;
     }
     ctx.wait_for(Awaited::OpenGate);

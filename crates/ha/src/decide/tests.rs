@@ -294,12 +294,15 @@ fn a_stopped_member_outside_the_electorate_delays_its_start_for_a_new_leader() {
         (&[1, 2], 1, false, true),
     ];
     for (others, acks, open, at_once) in cases {
+        let mut memory = Memory::default();
+        let _ =
+            decide(&mut memory, &view(2, record(), Postgres::Starting), NOW.before(Duration::from_secs(1)));
         let mut record = record();
         (record.leader, record.epoch) = (Some(life(0)), Epoch(2));
         record.electorates = vec![electorate(0, others, acks)];
         record.fence_xid = open.then_some(3);
         let view = view(2, record, stopped.clone());
-        let mut memory = Memory::default();
+        assert_eq!(first_decision(&view).actions.contains(&START_STANDBY), at_once || open, "a new pod");
         let decision = decide(&mut memory, &view, NOW);
         assert_eq!(decision.actions.contains(&START_STANDBY), at_once, "{others:?} {open}");
         let due = decision.wake_at.unwrap_or(NOW);

@@ -152,3 +152,17 @@ fn a_terminating_standby_streams_while_the_names_may_still_list_it() {
         assert_eq!(decide_late(&view).actions.contains(&STOP_FAST), stops);
     }
 }
+
+#[test]
+fn a_leader_whose_gate_waits_for_a_first_standby_prepares_it_at_once() {
+    for (when_short, prepares) in [(WhenShort::Block, true), (WhenShort::Continue, false)] {
+        let closed =
+            Primary { names: Names::Alone, prepared: BTreeSet::new(), ..primary(&[], &[], Gate::Closed) };
+        let alone = Record { electorates: vec![electorate(0, &[], 0)], ..record() };
+        let mut view = view(0, alone, Postgres::Primary(Box::new(closed)));
+        view.settings.when_short = when_short;
+        hear(&mut view, Announcement { condition: Condition::Empty, ..sent_by(1) });
+        let prepare = Action::from(ServerAction::Prepare { members: BTreeSet::from([id(1)]) });
+        assert_eq!(first_decision(&view).actions.contains(&prepare), prepares, "{when_short:?}");
+    }
+}

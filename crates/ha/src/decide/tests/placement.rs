@@ -104,3 +104,24 @@ fn standbys_that_leave_but_must_stay_keep_the_raised_number() {
     (1..3).for_each(|n| hear(&mut view, sent_by(n)));
     assert_eq!(new_acks(&first_decision(&view)), None);
 }
+
+#[test]
+fn a_standby_joins_at_once_if_it_has_seen_its_stream_and_no_commit_will_depend_on_it() {
+    for (layout, streaming, said, joins) in [
+        ("abc", &[1, 2][..], follower(2), true),
+        ("abc", &[1, 2], sent_by(2), false),
+        ("abc", &[2], follower(2), false),
+        ("aab", &[1, 2], follower(2), false),
+    ] {
+        let server = Postgres::Primary(Box::new(primary(
+            &[1],
+            &streaming.iter().map(|n| (*n, 100)).collect::<Vec<_>>(),
+            Gate::Open,
+        )));
+        let mut view = view(0, Record { electorates: vec![electorate(0, &[1], 1)], ..record() }, server);
+        place(&mut view, layout, WhenShort::Block);
+        hear(&mut view, follower(1));
+        hear(&mut view, said);
+        assert_eq!(swap(&first_decision(&view)).is_some(), joins, "{layout} {streaming:?}");
+    }
+}
