@@ -74,6 +74,8 @@ struct Shared {
     trust: watch::Sender<Option<Arc<trust::Trust>>>,
     outgoing_tasks: Mutex<BTreeMap<MemberName, (IpAddr, AbortOnDropHandle<()>)>>,
     changed: Notify,
+    /// Wakes all its waiters at the first announcement of an incoming connection.
+    peer_connected: Notify,
 }
 
 impl Channel {
@@ -91,6 +93,7 @@ impl Channel {
             trust: watch::Sender::new(None),
             outgoing_tasks: Mutex::default(),
             changed: Notify::new(),
+            peer_connected: Notify::new(),
         });
         tokio::spawn(incoming::accept_connections(listener, Arc::clone(&shared)));
         Ok(Self { shared })

@@ -73,7 +73,8 @@ async fn serve_connection(
         let mut first = true;
         loop {
             let frame = timeout(IDLE_TIMEOUT, wire::frame::read(&mut stream, &mut buffer)).await??;
-            if std::mem::take(&mut first) {
+            let is_first = std::mem::take(&mut first);
+            if is_first {
                 if let Some(question) = Question::from_frame(frame) {
                     return send_answer(&mut stream, question, shared).await;
                 }
@@ -89,6 +90,9 @@ async fn serve_connection(
                 table.receive_notes(connection, &name, message.notes);
                 is_news
             };
+            if is_first {
+                shared.peer_connected.notify_waiters();
+            }
             if is_news {
                 shared.changed.notify_one();
             }

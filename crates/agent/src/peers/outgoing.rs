@@ -32,6 +32,7 @@ pub(super) async fn announce_to(name: MemberName, address: IpAddr, shared: Arc<S
     let mut error_logged = false;
     loop {
         let mut has_sent = false;
+        let peer_connected = shared.peer_connected.notified();
         let ended = announce_until_closed(&name, address, &shared, &mut has_sent).await;
         if has_sent {
             back_off = BACK_OFF_MIN;
@@ -47,7 +48,9 @@ pub(super) async fn announce_to(name: MemberName, address: IpAddr, shared: Arc<S
         }
         if !has_sent {
             let jitter = rand::random_range(0.8..1.2);
-            tokio::time::sleep(back_off.mul_f64(jitter)).await;
+            // A pod has its address seconds before its agent listens. That agent connects as soon as it runs,
+            // and can neither clone nor follow until it hears the leader.
+            let _ = timeout(back_off.mul_f64(jitter), peer_connected).await;
             back_off = (back_off * 2).min(BACK_OFF_MAX);
         }
     }

@@ -412,6 +412,26 @@ async fn timed_a_member_that_dies_is_refused_and_heard_again_when_it_is_back() {
     runtime.shutdown_background();
 }
 
+/// With its back-off alone, the member would dial about once a second.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_dials_again_whenever_a_peer_connects() {
+    let cluster = PeerCluster::new();
+    let listener = tokio::net::TcpListener::bind((address(1), cluster.port)).await.unwrap();
+    let _zero = cluster.member(0, 1, &[0, 1]);
+    let mut dials = 0;
+    for _ in 0..100 {
+        let mut stream = connect_as_peer(&cluster, 0).await;
+        stream.write_all(&wire::frame::encode(&announcement(1, 1)).unwrap()).await.unwrap();
+        stream.flush().await.unwrap();
+        // The accepted connection is closed, so each attempt of the member fails.
+        dials += u32::from(tokio::time::timeout(Duration::from_millis(50), listener.accept()).await.is_ok());
+        if dials == 20 {
+            return;
+        }
+    }
+    panic!("only {dials} dials");
+}
+
 /// Members first trust both authorities, then get new certificates, then trust only the new authority.
 /// Announcements must arrive after every step (K10).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -30,6 +30,10 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(300);
 /// Timeout for reading a new copy's control file. It is long because the disk may still be flushing the copy,
 /// and a timeout would discard the copy.
 pub(crate) const COPY_CONTROL_FILE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The pauses between the attempts of a copy that fails within [`REFUSED_WITHIN`].
+const REFUSAL_PAUSES: [Duration; 3] =
+    [Duration::from_millis(100), Duration::from_millis(200), Duration::from_millis(400)];
+const REFUSED_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) async fn clone_to_empty_volume(
     member: &Member,
@@ -227,6 +231,32 @@ async fn fetch_copy(
 }
 
 async fn copy_leader(member: &Member, from: &Upstream) -> anyhow::Result<()> {
+    repeat_if_refused(|| Box::pin(copy_leader_once(member, from))).await
+}
+
+/// The leader creates a new member's role and slot when it first hears that member, which is also when the member
+/// begins to clone. So a copy that fails at once is repeated, instead of failing the act.
+async fn repeat_if_refused<F>(copy: impl Fn() -> F) -> anyhow::Result<()>
+where
+    F: Future<Output = anyhow::Result<()>>,
+{
+    let began = tokio::time::Instant::now();
+    let may_be_refusal = |error: &anyhow::Error| {
+        matches!(error.downcast_ref(), Some(CloneError::Run(_)))
+            && !lacks_space(error)
+            && began.elapsed() < REFUSED_WITHIN
+    };
+    for pause in REFUSAL_PAUSES {
+        let outcome = copy().await;
+        if !outcome.as_ref().is_err_and(may_be_refusal) {
+            return outcome;
+        }
+        tokio::time::sleep(pause).await;
+    }
+    copy().await
+}
+
+async fn copy_leader_once(member: &Member, from: &Upstream) -> anyhow::Result<()> {
     let (binaries, upstream) = (member.server.binaries()?, member.upstream(from)?);
     // An interrupted copy must not count as used space.
     remove_unfinished(&member.server.layout).await?;
@@ -296,7 +326,11 @@ fn promise_cloned(promise: &mut Promise, record: &Record, identifier: u64, me: &
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+    use std::process::ExitStatus;
+
     use ha::{Epoch, Incarnation, Timeline};
+    use postgres::command::program::ProgramError;
 
     use super::*;
     use crate::fixtures::{id, record};
@@ -317,5 +351,28 @@ mod tests {
         let later = record(2, 5);
         promise_cloned(&mut promise, &later, 77, &id(0), Boot(0));
         assert_eq!((promise.last_epoch, promise.last_record.as_ref()), (Epoch(5), Some(&later)));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_copy_that_fails_at_once_is_repeated_and_only_a_few_times() {
+        for (failures, takes, stderr, expected) in [
+            (1, Duration::ZERO, "", (2, true)),
+            (9, Duration::ZERO, "", (4, false)),
+            (1, REFUSED_WITHIN, "", (1, false)),
+            (1, Duration::ZERO, "No space left on device", (1, false)),
+        ] {
+            let attempts = Cell::new(0);
+            let copy = || async {
+                tokio::time::sleep(takes).await;
+                if attempts.replace(attempts.get() + 1) >= failures {
+                    return anyhow::Ok(());
+                }
+                let (program, status) = ("pg_basebackup".to_owned(), ExitStatus::default());
+                Err(CloneError::Run(ProgramError::Failed { program, status, stderr: stderr.to_owned() })
+                    .into())
+            };
+            let is_copied = repeat_if_refused(copy).await.is_ok();
+            assert_eq!((attempts.get(), is_copied), expected, "{failures} {takes:?} {stderr}");
+        }
     }
 }
