@@ -166,7 +166,9 @@ fn schedule_next(
 /// Limits how many clusters are reconciled at once, and for how long.
 async fn reconcile_in_slot(object: &Root, context: &ReconcileContext) -> Result<Action, Error> {
     let (cached, uid) = (object.0.as_ref().ok(), object.uid().unwrap_or_default());
-    if let Some(rest) = context.election_pauses.remaining(&uid, cached.and_then(Switchover::of).is_some()) {
+    if !cached.is_some_and(election_pause::awaits_operator)
+        && let Some(rest) = context.election_pauses.remaining(&uid, cached.and_then(Switchover::of).is_some())
+    {
         return Ok(Action::requeue(rest));
     }
     // Read the cluster again. The cached spec may be stale, and applying it would undo a newer spec.

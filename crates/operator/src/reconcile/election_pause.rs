@@ -4,6 +4,8 @@
 //! those of the members, and clients would wait longer. Members need nothing from the operator for an
 //! election. The operator pauses only once per stage, so it still updates the status during a long one.
 //! `tests/operator/tests/api_server/slices.rs` measures the pause.
+//!
+//! If the cluster waits for the operator, as in a roll-out, a stop or a start, the pause ends with the election.
 
 use std::{
     collections::HashMap,
@@ -12,6 +14,7 @@ use std::{
 
 use api::{
     PostgresCluster,
+    health::Kind,
     requests::{Request as _, RequestReason, Switchover},
 };
 use ha::{Epoch, Record};
@@ -48,18 +51,18 @@ impl ElectionPauses {
     pub(super) fn remaining(&self, uid: &str, has_request: bool) -> Option<Duration> {
         let (stage, since) = *self.started.lock().get(uid)?;
         let is_withdrawn = stage == ElectionStage::Requested && !has_request;
-        Some(PAUSE.saturating_sub(since.elapsed())).filter(|rest| !rest.is_zero() && !is_withdrawn)
+        rest_of_pause(since).filter(|_| !is_withdrawn)
     }
 
-    /// Records whether members are electing. Returns the length of the pause if the stage is new.
+    /// Records whether members are electing. Returns the rest of the pause, which begins with each new stage.
     pub(super) fn update(&self, uid: &str, stage: Option<ElectionStage>) -> Option<Duration> {
         let Some(stage) = stage else {
             self.forget(uid);
             return None;
         };
         let mut started = self.started.lock();
-        if started.get(uid).is_some_and(|(known, _)| *known == stage) {
-            return None;
+        if let Some((_, since)) = started.get(uid).filter(|(known, _)| *known == stage) {
+            return rest_of_pause(*since);
         }
         started.insert(uid.to_owned(), (stage, Instant::now()));
         Some(PAUSE)
@@ -68,6 +71,19 @@ impl ElectionPauses {
     pub(super) fn forget(&self, uid: &str) {
         self.started.lock().remove(uid);
     }
+}
+
+fn rest_of_pause(since: Instant) -> Option<Duration> {
+    Some(PAUSE.saturating_sub(since.elapsed())).filter(|rest| !rest.is_zero())
+}
+
+/// Whether the operator has a next step to take, or the end of an outage to report. Each event during the pause then
+/// costs three reads, which show whether the election is over.
+pub(super) fn awaits_operator(cluster: &PostgresCluster) -> bool {
+    let has_status = |kind, status: &str| cluster.condition(kind).is_some_and(|it| it.status == status);
+    cluster.metadata.deletion_timestamp.is_some()
+        || has_status(Kind::Progressing, "True")
+        || has_status(Kind::Ready, "False")
 }
 
 pub(super) fn is_switchover_requested(cluster: &PostgresCluster, record: &RecordRead) -> bool {
@@ -89,6 +105,10 @@ pub(super) async fn is_electing(
     };
     // After the commit of a major upgrade, members and clients wait for the operator.
     if record.upgrade.is_some() || record.is_in_epoch_of_upgrade() {
+        return Ok(false);
+    }
+    // A leader records its stop only if nobody has taken over.
+    if leader.stopped {
         return Ok(false);
     }
     if is_change_recorded(record) {
@@ -114,7 +134,7 @@ mod tests {
         let pauses = ElectionPauses::default();
         assert_eq!(pauses.remaining("u", false), None);
         assert_eq!(pauses.update("u", Some(ElectionStage::Requested)), Some(PAUSE));
-        assert_eq!(pauses.update("u", Some(ElectionStage::Requested)), None);
+        assert!(pauses.update("u", Some(ElectionStage::Requested)).is_some(), "the same pause goes on");
         assert!(pauses.remaining("u", true).is_some());
         assert_eq!(pauses.remaining("u", false), None, "the request is withdrawn");
         assert_eq!(pauses.update("u", Some(ElectionStage::Running)), Some(PAUSE));
@@ -130,5 +150,25 @@ mod tests {
         );
         assert_eq!(pauses.update("u", None), None);
         assert_eq!(pauses.update("u", Some(ElectionStage::Running)), Some(PAUSE), "another election");
+    }
+
+    #[test]
+    fn only_a_settled_cluster_that_was_ready_keeps_its_pause_after_the_election() {
+        for (progressing, ready, awaits) in
+            [("False", "True", false), ("True", "True", true), ("False", "False", true)]
+        {
+            let conditions = [("Progressing", progressing), ("Ready", ready)].map(|(kind, status)| {
+                serde_json::json!({
+                    "type": kind, "status": status, "reason": "Settled", "message": "",
+                    "lastTransitionTime": "2026-01-01T00:00:00Z",
+                })
+            });
+            let cluster = serde_json::json!({
+                "apiVersion": "matriarch.dev/v1alpha1", "kind": "PostgresCluster", "metadata": {"name": "pg"},
+                "spec": {"storage": {"size": "1Gi"}}, "status": {"conditions": conditions},
+            });
+            let cluster: PostgresCluster = serde_json::from_value(cluster).unwrap();
+            assert_eq!(awaits_operator(&cluster), awaits, "{progressing} {ready}");
+        }
     }
 }
