@@ -5,6 +5,7 @@
 //! controller makes no API requests for a cluster that has neither kind of resource.
 
 mod admission;
+mod checked_verifiers;
 mod conditions;
 mod context;
 mod controller;

@@ -9,6 +9,7 @@ use api::databases::ClusterReference;
 use kubernetes::{Calls, events::EventRecorder};
 use parking_lot::Mutex;
 
+use super::checked_verifiers::CheckedVerifiers;
 use crate::watches::ClusterKey;
 
 pub struct DatabasesContext {
@@ -17,6 +18,7 @@ pub struct DatabasesContext {
     /// Maps a cluster to the namespaces of the roles and databases that refer to it.
     pub(super) referenced_clusters: Mutex<HashMap<ClusterKey, BTreeSet<String>>>,
     pub(super) round_locks: RoundLocks,
+    pub(super) verifiers: CheckedVerifiers,
 }
 
 /// Lets one reconciliation run for each cluster. With `watchNamespaces`, each namespace has a controller, and
@@ -34,7 +36,13 @@ impl RoundLocks {
 
 impl DatabasesContext {
     pub fn new(calls: Calls, events: EventRecorder) -> Self {
-        Self { calls, events, referenced_clusters: Mutex::default(), round_locks: RoundLocks::default() }
+        Self {
+            calls,
+            events,
+            referenced_clusters: Mutex::default(),
+            round_locks: RoundLocks::default(),
+            verifiers: CheckedVerifiers::default(),
+        }
     }
 
     pub(super) fn note_reference(&self, namespace: String, cluster: ClusterReference) -> ClusterKey {

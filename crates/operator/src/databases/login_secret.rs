@@ -4,14 +4,15 @@
 //! When the PostgresRole is deleted, the Secret is kept by default, like the role in PostgreSQL. The operator
 //! never changes an unrelated Secret that happens to have the same name.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use api::{PostgresRole, health::Reason, names, names::labels};
 use k8s_openapi::{ByteString, api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::ResourceExt as _;
+use kubernetes::Calls;
 use postgres::catalog::scram::Verifier;
 
-use super::{databases_secret::digest_of, resource::ResourceRefusal};
+use super::{checked_verifiers::CheckedVerifiers, databases_secret::digest_of, resource::ResourceRefusal};
 use crate::build::secrets::{
     ClusterAddress, Login, VERIFIER, is_optional_key, password_of, random_password, template, text,
 };
@@ -36,6 +37,30 @@ impl Password {
         let text = users.or_else(|| kept.map(|kept| kept.text.clone())).unwrap_or_else(random_password);
         Self { text, rotation }
     }
+}
+
+/// Reads the Secrets of a cluster's roles with one request for each namespace, and returns them by namespace and
+/// name. A Secret that is not among them may still exist, for example without the operator's labels.
+pub(super) async fn list_secrets(
+    calls: &Calls,
+    cluster: &str,
+    namespaces: &BTreeSet<String>,
+) -> HashMap<(String, String), Secret> {
+    let selector = format!("{}={cluster},{}", labels::DATABASES, labels::ROLE_RESOURCE);
+    let mut listed = HashMap::new();
+    for namespace in namespaces {
+        match calls.list::<Secret>(namespace, &selector).await {
+            Ok(secrets) => {
+                listed.extend(secrets.into_iter().map(|it| ((namespace.clone(), it.name_any()), it)));
+            }
+            Err(error) => tracing::warn!(
+                namespace = namespace.as_str(),
+                error = error.message(),
+                "cannot list the Secrets of roles; reading them one by one"
+            ),
+        }
+    }
+    listed
 }
 
 /// Refuses the role if an unrelated Secret has the name that it needs.
@@ -93,6 +118,7 @@ pub(super) fn build_secret(
     there: Option<&Secret>,
     Password { text: password, rotation }: &Password,
     address: &ClusterAddress,
+    verifiers: &CheckedVerifiers,
 ) -> (Secret, String) {
     let name = names::login_secret(&role.name_any());
     let login = Login { user: sql_name, password, database: database(role, sql_name) };
@@ -120,7 +146,7 @@ pub(super) fn build_secret(
     };
     // Reuse the stored verifier, because a new one would have a different salt. The leader would see that as
     // a new password and set it, overwriting any password that a user has set with SQL.
-    let verifier = there.and_then(verifier_of).filter(|kept| kept.accepts(password) == Some(true));
+    let verifier = there.and_then(verifier_of).filter(|kept| verifiers.accepts(kept, password));
     let verifier = verifier.unwrap_or_else(|| Verifier::new(password)).as_str().to_owned();
     let data = BTreeMap::from([(VERIFIER.to_owned(), ByteString(verifier.clone().into_bytes()))]);
     let mut secret =

@@ -177,7 +177,7 @@ impl Round<'_> {
         let before = databases_secret::published_list(existing.as_ref());
         let kinds = (roles.as_slice(), databases.as_slice());
         let gather =
-            requests::gather_requests((calls, &mut self.failures), cluster, kinds, &address, &before);
+            requests::gather_requests((self.context, &mut self.failures), cluster, kinds, &address, &before);
         let (mut wanted, mut requests) = Box::pin(gather).await;
         if let Some(namespaces) = &mut wanted.namespaces {
             namespaces.incomplete |= !unreadable.is_empty();

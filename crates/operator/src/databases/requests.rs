@@ -7,11 +7,13 @@ use api::{
     PostgresCluster, PostgresDatabase, PostgresRole,
     databases::{FORMAT, Mark, WantedDatabase, WantedObjects},
     health::{Kind, Reason, WantedCondition},
+    names,
 };
-use kubernetes::Calls;
+use kube::ResourceExt as _;
 
 use super::{
     admission,
+    context::DatabasesContext,
     databases_secret::digest_of,
     failures::Failures,
     login_secret,
@@ -44,7 +46,7 @@ impl ResourceRequest {
 /// Builds the list for the leader, and writes the Secret of each role that can log in. `published` is the
 /// list that the leader has now.
 pub(super) async fn gather_requests(
-    (calls, failures): (&Calls, &mut Failures),
+    (context, failures): (&DatabasesContext, &mut Failures),
     cluster: &PostgresCluster,
     (roles, databases): (&[PostgresRole], &[PostgresDatabase]),
     address: &ClusterAddress,
@@ -63,12 +65,22 @@ pub(super) async fn gather_requests(
     wanted.generations =
         admitted.filter_map(|it| Some((it.uid().to_owned(), it.metadata.generation?))).collect();
     let (role_resources, database_resources) = all.split_at(roles.len());
+    let DatabasesContext { calls, verifiers, .. } = context;
+    let with_logins = roles
+        .iter()
+        .zip(role_resources)
+        .filter(|(role, resource)| role.spec.login && !refusals.contains_key(resource.uid()))
+        .map(|(_, resource)| resource.namespace().to_owned())
+        .collect::<BTreeSet<_>>();
+    let secrets = login_secret::list_secrets(calls, &cluster.name_any(), &with_logins).await;
     let mut requests = Vec::new();
     for (role, resource) in roles.iter().zip(role_resources) {
         let mut mark = mark(cluster, resource);
         mark.own_roles = own_roles(role_resources, resource, &role.spec.groups());
         let is_published = published.roles.iter().any(|before| before.mark.uid == resource.uid());
-        let request = RoleRequest { cluster, role, resource, mark, is_published };
+        let listed_secret =
+            secrets.get(&(resource.namespace().to_owned(), names::login_secret(resource.object_name())));
+        let request = RoleRequest { cluster, role, resource, mark, is_published, listed_secret, verifiers };
         let mut hints = Vec::from_iter(undeclared_database(cluster, role, resource, database_resources));
         let prepared = match refusals.get(resource.uid()) {
             Some(refusal) => Err(refusal.clone()),

@@ -15,6 +15,7 @@ use kubernetes::{Calls, FieldManager};
 use postgres::catalog::scram::Verifier;
 
 use super::{
+    checked_verifiers::CheckedVerifiers,
     databases_secret::digest_of,
     failures::Failures,
     login_secret::{self, Password},
@@ -30,6 +31,9 @@ pub(super) struct RoleRequest<'a> {
     pub(super) mark: Mark,
     /// Whether the leader's list has this resource already.
     pub(super) is_published: bool,
+    /// The role's Secret, if this reconciliation has read it already.
+    pub(super) listed_secret: Option<&'a Secret>,
+    pub(super) verifiers: &'a CheckedVerifiers,
 }
 
 pub(super) struct PreparedRole {
@@ -81,8 +85,11 @@ impl RoleRequest<'_> {
         let Self { role, resource, .. } = *self;
         login_secret::check_template(role)?;
         let name = names::login_secret(resource.object_name());
-        let existing = self.read_secret(calls, failures, &name).await?;
-        let existing = existing.as_ref();
+        let unlisted = match self.listed_secret {
+            Some(_) => None,
+            None => self.read_secret(calls, failures, &name).await?,
+        };
+        let existing = self.listed_secret.or(unlisted.as_ref());
         login_secret::check_owner(role, existing)?;
         let current = existing.and_then(Password::in_secret);
         let (user_password, held_back) =
@@ -118,7 +125,7 @@ impl RoleRequest<'_> {
         let direct = (role.spec.replication == Some(true)).then(|| address.bypassing_proxy(self.cluster));
         let address = direct.as_ref().unwrap_or(address);
         let (mut secret, verifier) =
-            login_secret::build_secret(role, &resource.name, existing, &password, address);
+            login_secret::build_secret(role, &resource.name, existing, &password, address, self.verifiers);
         hints.extend(
             role.spec
                 .secret_template

@@ -129,7 +129,7 @@ impl InMemoryApiServer {
         self.get(key).unwrap()["metadata"]["finalizers"].clone()
     }
 
-    /// Reconciles the cluster `pg`. A fresh context will do, because `reconcile_resources` keeps no state.
+    /// Reconciles the cluster `pg`. A fresh context will do, because no result depends on its state.
     async fn reconcile(&self) -> Option<Action> {
         reconcile_resources(&self.context(), "shop", "pg", &BTreeSet::new()).await.unwrap()
     }
