@@ -1,10 +1,14 @@
-//! Tracks the last attempt to apply PostgresRole and PostgresDatabase resources, and schedules the next one.
+//! Tracks the results of applying PostgresRole and PostgresDatabase resources, and schedules the next attempt.
+//!
+//! An attempt applies only the objects that are due. New and changed ones are due at once and have an attempt of their
+//! own, so that their report does not wait for the others. Those are rechecked shortly afterwards, because any change
+//! can affect them, and then at intervals, to notice changes by SQL.
 
 pub(crate) mod apply;
 pub(crate) mod logins;
 mod specs;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -12,35 +16,49 @@ use api::databases::{Applied, Mark, WantedDatabase, WantedObjects, WantedRole};
 use ha::Instant;
 use parking_lot::Mutex;
 
-/// The shortest interval between the starts of two attempts. It applies after a change of the resources,
-/// after a restart of PostgreSQL, and after an attempt that skipped a role or database.
-const MIN_INTERVAL: Duration = Duration::from_secs(5);
+/// How long after a change of the list its unchanged objects are rechecked. A new role needs a second list for its
+/// password, and gets that in the meantime.
+const RECHECK_DELAY: Duration = Duration::from_secs(2);
+/// The interval after an attempt that has failed or was cancelled, and for a postponed drop.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval while PostgreSQL refuses a role or database. The agent must retry, because it does not
 /// notice when a user fixes the cause with SQL.
 const REFUSED_INTERVAL: Duration = Duration::from_secs(30);
-/// The interval if nothing has changed and nothing was refused.
+/// The interval for an object that has not changed and was not refused.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(600);
+/// A recheck that is this late no longer waits for changed objects, so that constant edits cannot prevent it.
+const MAX_RECHECK_LAG: Duration = Duration::from_secs(30);
+/// How long a role stays open without a resource, so that a tool can delete one just before it creates its successor.
+const CLOSING_DELAY: Duration = Duration::from_secs(5);
 
 /// The version while the operator has published no list. Roles of earlier resources may still exist.
 pub(crate) const NO_LIST: &str = "";
 
 #[derive(Debug, Default)]
-pub(crate) struct ManagedDatabases(Mutex<LastAttempt>);
+pub(crate) struct ManagedDatabases(Mutex<Schedule>);
 
 #[derive(Debug, Default)]
-struct LastAttempt {
-    /// The run of PostgreSQL (a number that changes at each start) and the version of [`WantedObjects`] that
-    /// the attempt worked on. `None` if the attempt skipped an object.
-    complete_for: Option<(u64, String)>,
+struct Schedule {
+    /// The run of PostgreSQL (a number that changes at each start) in which the last attempt was planned.
+    run: u64,
+    /// The list that the last attempt was planned for, and its version.
+    wanted: WantedObjects,
+    version: String,
+    has_succeeded: bool,
+    /// When each object of `wanted` is due, by UID. `None` while it is new or changed.
+    due: BTreeMap<String, Option<Instant>>,
     /// Sorted by UID, so that the report changes only when a result does.
     report: Arc<Vec<Applied>>,
-    /// The UIDs of the refused objects, ordered from least to most recently tried.
-    refused: Vec<String>,
-    /// If the attempt ran out of time: what it worked on, and the results of the objects that it reached.
-    unfinished: Option<((u64, String), Vec<Applied>)>,
     roles_without_resource: Arc<Vec<String>>,
-    /// The UIDs of deleted PostgresRoles whose roles the next attempt closes.
-    missing_roles: BTreeSet<String>,
+    /// When to close the roles of deleted PostgresRoles, by UID.
+    closings: BTreeMap<String, Instant>,
+}
+
+/// The objects of one attempt, in the order in which they are tried.
+pub(crate) struct AttemptPlan<'a> {
+    pub(crate) objects: Vec<WantedObject<'a>>,
+    /// Whether the attempt goes on although there is a newer list.
+    pub(crate) is_urgent: bool,
 }
 
 impl ManagedDatabases {
@@ -50,78 +68,80 @@ impl ManagedDatabases {
 
     /// Whether it is time to apply this version of the wanted objects. The last attempt started at `begun`.
     pub(crate) fn is_due(&self, run: u64, version: &str, begun: Option<Instant>, now: Instant) -> bool {
-        let last = self.0.lock();
-        let pause = match &last.complete_for {
-            Some((complete_for, what))
-                if *complete_for == run && what == version && last.missing_roles.is_empty() =>
-            {
-                if last.report.iter().any(|applied| applied.error.is_some()) {
-                    REFUSED_INTERVAL
-                } else {
-                    RECHECK_INTERVAL
-                }
-            }
-            _ => MIN_INTERVAL,
-        };
-        begun.is_none_or(|begun| now.since(begun) >= pause)
+        let Some(begun) = begun else { return true };
+        let schedule = self.0.lock();
+        if !schedule.has_succeeded {
+            return now.since(begun) >= RETRY_INTERVAL;
+        }
+        schedule.run != run
+            || schedule.version != version
+            || now.since(begun) >= RECHECK_INTERVAL
+            || schedule.due.values().any(|due| due.is_none_or(|at| at <= now))
+            // A closing that an attempt has left behind, as with a damaged registry, must not cause a busy loop.
+            || schedule.closings.values().any(|at| begun < *at && *at <= now)
     }
 
-    /// Returns the wanted objects in the order in which they are tried:
-    /// 1. databases to drop, then roles to drop;
-    /// 2. resources that the operator refuses, which only lose rights;
-    /// 3. roles to create, groups before their members, then databases to create, because a database needs its owner;
-    /// 4. objects that were refused last time, because a refusal can take seconds and would delay the rest.
-    pub(crate) fn in_order<'a>(&self, wanted: &'a WantedObjects) -> Vec<WantedObject<'a>> {
-        let roles = |drop: bool| {
-            let mut roles: Vec<_> = wanted.roles.iter().filter(|role| role.mark.drop == drop).collect();
-            roles
-                .sort_by_key(|role| !wanted.roles.iter().any(|member| member.member_of.contains(&role.name)));
-            roles.into_iter().map(WantedObject::Role)
-        };
-        let databases = |drop: bool| {
-            wanted.databases.iter().filter(move |one| one.mark.drop == drop).map(WantedObject::Database)
-        };
-        let mut all: Vec<_> = databases(true).chain(roles(true)).collect();
-        all.extend(wanted.refused_roles.iter().map(WantedObject::RefusedRole));
-        all.extend(wanted.refused_databases.iter().map(WantedObject::RefusedDatabase));
-        all.extend(roles(false).chain(databases(false)));
-        let last = self.0.lock();
-        all.sort_by_key(|object| last.refused.iter().position(|uid| *uid == object.mark().uid));
-        all
+    /// An attempt counts as failed from its start until it has succeeded, because it may be cancelled.
+    fn set_succeeded(&self, has_succeeded: bool) {
+        self.0.lock().has_succeeded = has_succeeded;
     }
 
-    /// Stores an attempt's outcome. The objects in `left` were skipped, and keep their
-    /// previous entries in `report`.
-    pub(crate) fn set_outcome(&self, complete_for: (u64, String), tried: Vec<Applied>, left: &[&Mark]) {
-        let mut last = self.0.lock();
-        let is_left = |uid: &String| left.iter().any(|mark| mark.uid == *uid);
-        let mut refused: Vec<_> = last.refused.iter().filter(|uid| is_left(uid)).cloned().collect();
-        refused.extend(tried.iter().filter(|one| one.error.is_some()).map(|one| one.uid.clone()));
-        let before = last.report.iter().filter(|applied| is_left(&applied.uid)).cloned();
-        let mut report: Vec<_> = before.chain(tried).collect();
-        report.sort_by(|one, other| one.uid.cmp(&other.uid));
-        report.truncate(Applied::MOST);
-        *last = LastAttempt {
-            complete_for: left.is_empty().then_some(complete_for),
-            report: Arc::new(report),
-            refused,
-            unfinished: None,
-            roles_without_resource: Arc::clone(&last.roles_without_resource),
-            missing_roles: std::mem::take(&mut last.missing_roles),
-        };
+    /// Chooses the objects for an attempt. After a restart all count as changed, because it may have lost
+    /// unflushed changes.
+    fn plan<'a>(&self, run: u64, version: &str, wanted: &'a WantedObjects, now: Instant) -> AttemptPlan<'a> {
+        let mut schedule = self.0.lock();
+        if schedule.run != run {
+            schedule.due.values_mut().for_each(|due| *due = None);
+        }
+        if schedule.wanted != *wanted {
+            schedule.adopt_list(wanted, now);
+        }
+        schedule.run = run;
+        version.clone_into(&mut schedule.version);
+        let due = |object: &WantedObject<'_>| schedule.due.get(&object.mark().uid).copied().flatten();
+        let mut objects = in_order(wanted);
+        objects.retain(|object| due(object).is_none_or(|at| at <= now));
+        // The sort is stable, and puts changed objects first. Slow objects cannot keep others from their turn.
+        objects.sort_by_key(due);
+        let urgent =
+            objects.partition_point(|object| due(object).is_none_or(|at| now.since(at) >= MAX_RECHECK_LAG));
+        if urgent > 0 {
+            objects.truncate(urgent);
+        }
+        AttemptPlan { objects, is_urgent: urgent > 0 }
     }
 
-    fn missing_roles(&self) -> BTreeSet<String> {
-        self.0.lock().missing_roles.clone()
+    /// Stores the outcome of the attempt that started at `began`. The objects that it has not `tried` keep their
+    /// previous entries in the report, and stay due unless they are `postponed`.
+    fn set_outcome(&self, began: Instant, tried: Vec<Applied>, postponed: &[&Mark]) {
+        let mut schedule = self.0.lock();
+        let mut report: BTreeMap<String, Applied> =
+            schedule.report.iter().map(|applied| (applied.uid.clone(), applied.clone())).collect();
+        for applied in tried {
+            let pause = if applied.error.is_some() { REFUSED_INTERVAL } else { RECHECK_INTERVAL };
+            schedule.due.insert(applied.uid.clone(), Some(began.after(pause)));
+            report.insert(applied.uid.clone(), applied);
+        }
+        for mark in postponed {
+            schedule.due.insert(mark.uid.clone(), Some(began.after(RETRY_INTERVAL)));
+        }
+        report.retain(|uid, _| schedule.due.contains_key(uid));
+        schedule.report = Arc::new(report.into_values().take(Applied::MOST).collect());
     }
 
-    fn set_missing_roles(&self, uids: BTreeSet<String>) {
-        self.0.lock().missing_roles = uids;
+    /// The UIDs of the deleted PostgresRoles whose roles an attempt that started at `began` may close.
+    fn due_closings(&self, began: Instant) -> BTreeSet<String> {
+        let schedule = self.0.lock();
+        schedule.closings.iter().filter(|(_, at)| **at <= began).map(|(uid, _)| uid.clone()).collect()
     }
 
-    /// Makes the next attempt due soon.
-    fn mark_incomplete(&self) {
-        self.0.lock().complete_for = None;
+    /// Notes which open roles have no resource. The delay of any other role starts anew when it is missed again.
+    fn set_missing_roles(&self, uids: BTreeSet<String>, began: Instant) {
+        let mut schedule = self.0.lock();
+        schedule.closings.retain(|uid, _| uids.contains(uid));
+        for uid in uids {
+            schedule.closings.entry(uid).or_insert(began.after(CLOSING_DELAY));
+        }
     }
 
     pub(crate) fn roles_without_resource(&self) -> Arc<Vec<String>> {
@@ -132,20 +152,55 @@ impl ManagedDatabases {
         roles.truncate(Applied::MOST);
         self.0.lock().roles_without_resource = Arc::new(roles);
     }
+}
 
-    /// Call this after [`Self::set_outcome`], so that the next attempt does not begin with the same objects.
-    pub(crate) fn keep_unfinished(&self, of: (u64, String), tried: Vec<Applied>) {
-        self.0.lock().unfinished = Some((of, tried));
-    }
-
-    /// The results with which an attempt for this run and version begins.
-    pub(crate) fn earlier_results(&self, wanted: &(u64, String)) -> Vec<Applied> {
-        let last = self.0.lock();
-        last.unfinished.iter().filter(|(of, _)| of == wanted).flat_map(|(_, tried)| tried.clone()).collect()
+impl Schedule {
+    /// An object that names a changed role counts as changed too, so that the role's report includes its rights.
+    fn adopt_list(&mut self, wanted: &WantedObjects, now: Instant) {
+        let before: BTreeMap<&String, WantedObject<'_>> =
+            in_order(&self.wanted).into_iter().map(|object| (&object.mark().uid, object)).collect();
+        let is_changed = |object: &WantedObject<'_>| {
+            let uid = &object.mark().uid;
+            before.get(uid).is_none_or(|earlier| earlier != object)
+                || self.wanted.generations.get(uid) != wanted.generations.get(uid)
+        };
+        let objects = in_order(wanted);
+        let changed_roles: BTreeSet<&str> =
+            objects.iter().filter(|object| is_changed(object)).filter_map(|it| it.role_name()).collect();
+        let mut due = BTreeMap::new();
+        for object in &objects {
+            let uid = &object.mark().uid;
+            let is_affected = is_changed(object) || object.names_any(&changed_roles);
+            let earlier = self.due.get(uid).copied().flatten().filter(|_| !is_affected);
+            due.insert(uid.clone(), earlier.map(|at| at.min(now.after(RECHECK_DELAY))));
+        }
+        self.due = due;
+        self.wanted.clone_from(wanted);
     }
 }
 
-#[derive(Debug, Clone, Copy)]
+/// Returns the wanted objects in the order in which they depend on each other:
+/// 1. databases to drop, then roles to drop;
+/// 2. resources that the operator refuses, which only lose rights;
+/// 3. roles to create, groups before their members, then databases to create, because a database needs its owner.
+fn in_order(wanted: &WantedObjects) -> Vec<WantedObject<'_>> {
+    let groups: BTreeSet<&String> = wanted.roles.iter().flat_map(|role| &role.member_of).collect();
+    let roles = |drop: bool| {
+        let mut roles: Vec<_> = wanted.roles.iter().filter(|role| role.mark.drop == drop).collect();
+        roles.sort_by_key(|role| !groups.contains(&role.name));
+        roles.into_iter().map(WantedObject::Role)
+    };
+    let databases = |drop: bool| {
+        wanted.databases.iter().filter(move |one| one.mark.drop == drop).map(WantedObject::Database)
+    };
+    let mut all: Vec<_> = databases(true).chain(roles(true)).collect();
+    all.extend(wanted.refused_roles.iter().map(WantedObject::RefusedRole));
+    all.extend(wanted.refused_databases.iter().map(WantedObject::RefusedDatabase));
+    all.extend(roles(false).chain(databases(false)));
+    all
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WantedObject<'a> {
     Role(&'a WantedRole),
     Database(&'a WantedDatabase),
@@ -160,67 +215,26 @@ impl<'a> WantedObject<'a> {
             Self::Database(database) | Self::RefusedDatabase(database) => &database.mark,
         }
     }
+
+    fn role_name(self) -> Option<&'a str> {
+        match self {
+            Self::Role(role) | Self::RefusedRole(role) => Some(role.name.as_str()),
+            Self::Database(_) | Self::RefusedDatabase(_) => None,
+        }
+    }
+
+    /// Whether one of `roles` is a group, the owner or a grantee of an object that is to stay.
+    fn names_any(self, roles: &BTreeSet<&str>) -> bool {
+        let is_among = |name: &String| roles.contains(name.as_str());
+        match self {
+            _ if self.mark().drop => false,
+            Self::Role(role) | Self::RefusedRole(role) => role.member_of.iter().any(is_among),
+            Self::Database(database) | Self::RefusedDatabase(database) => {
+                is_among(&database.owner) || database.grants.iter().any(|grant| is_among(&grant.role))
+            }
+        }
+    }
 }
 
 #[cfg(test)]
-mod tests {
-    use api::databases::FORMAT;
-
-    use super::*;
-    use crate::fixtures::seconds;
-
-    #[test]
-    fn the_interval_depends_on_changes_and_refusals() {
-        let databases = ManagedDatabases::default();
-        let is_due = |run, version, second| databases.is_due(run, version, Some(seconds(0)), seconds(second));
-        assert!(databases.is_due(1, "a", None, seconds(0)), "nothing was tried yet");
-        assert!(!is_due(1, "a", 4) && is_due(1, "a", 5));
-        databases.set_outcome((1, "a".to_owned()), vec![Applied::default()], &[]);
-        assert!(!is_due(1, "a", 599) && is_due(1, "a", 600));
-        assert!(is_due(1, "b", 5), "the version has changed");
-        assert!(is_due(2, "a", 5), "a restart may have lost unflushed changes");
-        let refused = Applied { error: Some("no".to_owned()), ..Applied::default() };
-        databases.set_outcome((1, "a".to_owned()), vec![refused], &[]);
-        assert!(!is_due(1, "a", 29) && is_due(1, "a", 30));
-    }
-
-    #[test]
-    fn refused_objects_are_tried_last_and_skipped_ones_keep_their_report() {
-        let mark = |uid: &str, drop| Mark { uid: uid.to_owned(), drop, ..Mark::default() };
-        let role =
-            |uid, drop| WantedRole { mark: mark(uid, drop), name: uid.to_owned(), ..WantedRole::default() };
-        let database = |uid, drop| WantedDatabase {
-            mark: mark(uid, drop),
-            name: uid.to_owned(),
-            owner: "r1".to_owned(),
-            ..WantedDatabase::default()
-        };
-        let wanted = WantedObjects {
-            report_extensions: true,
-            format: FORMAT,
-            roles: vec![role("r1", false), role("r2", true)],
-            databases: vec![database("d1", false), database("d2", true)],
-            ..WantedObjects::default()
-        };
-        let databases = ManagedDatabases::default();
-        let order = || {
-            databases.in_order(&wanted).iter().map(|object| object.mark().uid.as_str()).collect::<Vec<_>>()
-        };
-        assert_eq!(order(), ["d2", "r2", "r1", "d1"]);
-        let tried = |uid: &str, error: Option<&str>| Applied {
-            uid: uid.to_owned(),
-            error: error.map(str::to_owned),
-            ..Applied::default()
-        };
-        let all = vec![tried("d2", Some("in use")), tried("r2", Some("owns")), tried("r1", None)];
-        databases.set_outcome((1, "a".to_owned()), all, &[]);
-        assert_eq!(order(), ["r1", "d1", "d2", "r2"]);
-        let some = vec![tried("r1", None), tried("d1", None), tried("d2", Some("in use"))];
-        databases.set_outcome((1, "a".to_owned()), some, &[&mark("r2", true)]);
-        assert_eq!(order(), ["r1", "d1", "r2", "d2"], "the least recently tried comes first");
-        let report = databases.report();
-        let errors: Vec<_> = report.iter().map(|one| (one.uid.as_str(), one.error.as_deref())).collect();
-        assert_eq!(errors, [("d1", None), ("d2", Some("in use")), ("r1", None), ("r2", Some("owns"))]);
-        assert!(databases.is_due(1, "a", Some(seconds(0)), seconds(5)), "the rest is tried soon");
-    }
-}
+mod tests;

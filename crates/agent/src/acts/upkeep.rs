@@ -208,7 +208,7 @@ pub(crate) async fn run_upkeep(member: &Member, site: &SiteContext, due: Upkeep)
         Upkeep::Access => access::update_access(member).await,
         Upkeep::Inspect => inspect_server(member).await,
         Upkeep::Databases => {
-            let version = databases_version(member);
+            let version = || databases_version(member);
             let settings = member.settings()?;
             let databases = DatabasesContext {
                 databases: &member.databases,

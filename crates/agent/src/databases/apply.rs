@@ -28,7 +28,7 @@ use postgres::{Layout, Session};
 use crate::clock;
 use crate::databases::logins::{restrict_teams, review_roles_without_resource};
 use crate::databases::specs::{claim, contents_of, database_of, role_of};
-use crate::databases::{ManagedDatabases, NO_LIST, WantedObject};
+use crate::databases::{AttemptPlan, ManagedDatabases, NO_LIST, WantedObject};
 
 /// This timeout is long because `CREATE DATABASE` copies a template.
 const SQL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -48,15 +48,17 @@ pub(crate) struct DatabasesContext<'a> {
     pub(crate) is_paused: bool,
 }
 
-/// `run` identifies the run of PostgreSQL, and `version` is the digest of the list, or [`NO_LIST`].
+/// `run` identifies the run of PostgreSQL, and `newest_version` returns the digest of the list, or [`NO_LIST`].
 /// `update_access` makes `pg_hba.conf` follow the catalogs, so that what is reported as applied admits its clients,
 /// and a new database no other team.
 pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>>>(
     context: DatabasesContext<'_>,
     run: u64,
-    version: String,
+    newest_version: impl Fn() -> String,
     update_access: impl Fn() -> Updating,
 ) -> anyhow::Result<()> {
+    context.databases.set_succeeded(false);
+    let (began, version) = (clock::now(), newest_version());
     let mut wanted = WantedObjects::default();
     if version != NO_LIST {
         wanted = read_wanted(context.calls, context.namespace, context.cluster).await?;
@@ -81,22 +83,17 @@ pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>
     if context.extension_images_pending {
         withheld.extend(ExtensionImages::of_this_pod().0.iter().flat_map(MountedImage::extensions));
     }
-    let attempt = (run, version);
-    let mut tried = context.databases.earlier_results(&attempt);
-    let (began, mut left, mut is_late) = (clock::now(), Vec::new(), false);
-    for object in context.databases.in_order(&wanted) {
-        if tried.iter().any(|earlier| earlier.uid == object.mark().uid) {
-            continue;
-        }
-        is_late = clock::now().since(began) >= MAX_ATTEMPT_DURATION;
-        if is_late {
-            left.push(object.mark());
-            continue;
+    let AttemptPlan { objects, is_urgent } = context.databases.plan(run, &version, &wanted, began);
+    let deadline = clock::now().after(MAX_ATTEMPT_DURATION);
+    let (mut tried, mut postponed) = (Vec::new(), Vec::new());
+    for object in objects {
+        if clock::now() >= deadline || (!is_urgent && newest_version() != version) {
+            break;
         }
         if object.mark().drop {
             match Box::pin(drop_if_still_wanted(context, &mut session, object)).await? {
                 Some(applied) => tried.push(applied),
-                None => left.push(object.mark()),
+                None => postponed.push(object.mark()),
             }
             continue;
         }
@@ -127,21 +124,19 @@ pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>
     let reviewed = async {
         let open = session.get().await?;
         anyhow::Ok(
-            review_roles_without_resource(open, context.databases, &wanted, context.cluster_identity).await?,
+            review_roles_without_resource(open, context.databases, &wanted, context.cluster_identity, began)
+                .await?,
         )
     };
     let reviewed = Box::pin(reviewed).await;
-    context.databases.set_outcome(attempt.clone(), tried.clone(), &left);
-    if is_late {
-        context.databases.keep_unfinished(attempt, tried);
-    }
+    context.databases.set_outcome(began, tried, &postponed);
     // Each resource reports a damaged registry.
     if let Err(error) = reviewed
         && !matches!(error.downcast_ref(), Some(DatabasesError::DamagedRegistry))
     {
-        context.databases.mark_incomplete();
         return Err(error.context("cannot close the roles whose PostgresRole is deleted"));
     }
+    context.databases.set_succeeded(true);
     Ok(())
 }
 

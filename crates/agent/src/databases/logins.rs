@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use api::databases::{Connect, Namespaces, WantedDatabase, WantedObjects};
+use ha::Instant;
 use postgres::Session;
 use postgres::catalog::databases::{
     ALL_ROLES, DatabasesError, ListedRoles, RoleSpec, close_deleted_roles, ensure_teams,
@@ -63,24 +64,23 @@ pub(crate) fn wanted_roles(wanted: &WantedObjects, cluster_identity: &str) -> Ve
         .collect()
 }
 
-/// Closes the roles that this attempt and the one before it have found without a resource. The pause between them
-/// lets a tool delete a resource just before it creates its successor.
+/// Closes the roles that have been without a resource for long enough. `wanted` was read after `began`.
 pub(super) async fn review_roles_without_resource(
     session: &Session,
     databases: &ManagedDatabases,
     wanted: &WantedObjects,
     cluster_identity: &str,
+    began: Instant,
 ) -> Result<(), DatabasesError> {
-    let missed_before = databases.missing_roles();
     let Some(listed) = listed_roles(wanted, cluster_identity) else {
-        databases.set_missing_roles(BTreeSet::new());
+        databases.set_missing_roles(BTreeSet::new(), began);
         return Ok(());
     };
     // Only a list with namespaces names all resources. A missing list is not an empty one.
     let is_complete = wanted.namespaces.is_some();
-    let may_close = if is_complete { missed_before } else { BTreeSet::new() };
+    let may_close = if is_complete { databases.due_closings(began) } else { BTreeSet::new() };
     let missing = close_deleted_roles(session, &listed, &may_close).await?;
-    databases.set_missing_roles(if is_complete { missing } else { BTreeSet::new() });
+    databases.set_missing_roles(if is_complete { missing } else { BTreeSet::new() }, began);
     if listed.incomplete_in.is_empty() {
         let existing = &listed.uids | &listed.not_allowed;
         databases.set_roles_without_resource(list_roles_without_resource(session, &existing).await?);

@@ -112,7 +112,7 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
     cluster.wait_for_roles("the failover", "pg-1", None).await?;
     expect(cluster, "pg-1", ("app", "app"), true).await?;
     ensure!(login(cluster, "pg-1", ("a", ""), "app").await.is_err(), "the new leader lets team a in");
-    // Two attempts would have closed the role.
+    // A complete list would have closed the role by then.
     tokio::time::sleep(Duration::from_secs(7)).await;
     login(cluster, "pg-1", ("a", ""), "cards").await?;
     request_objects(cluster, &list_of(&[]), "fourth");
