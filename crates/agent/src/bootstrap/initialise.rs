@@ -141,7 +141,8 @@ async fn try_restore(
     let Some(restored) = Box::pin(restore::restore(member, settings, from, binaries)).await? else {
         return Ok(false);
     };
-    first_start::first_start(member, binaries, attempt, NewData::Restored).await?;
+    let first_start = Box::pin(first_start::first_start(member, binaries, attempt, NewData::Restored));
+    restore::timed("first start", first_start).await?;
     restore::report_end(&member.calls, &settings.cluster, restored).await?;
     Ok(true)
 }

@@ -120,11 +120,21 @@ async fn restore_and_verify(
         replayed
     };
     let Replayed { mut restored, from, .. } = replayed;
-    restored.collation_change = Box::pin(verification::rebuild_for_collations(member)).await?;
+    restored.collation_change =
+        timed("collations", Box::pin(verification::rebuild_for_collations(member))).await?;
     Box::pin(verification::verify_and_stop(member, binaries)).await?;
     directory_name::note_source(&member.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = ?restored.lsn, end = ?restored.end, "restored");
     Ok(Some(restored))
+}
+
+/// Logs how long a phase of the restore takes.
+pub(super) async fn timed<T>(phase: &'static str, work: impl Future<Output = T>) -> T {
+    let began = tokio::time::Instant::now();
+    let outcome = work.await;
+    let millis = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
+    tracing::info!(phase, millis, "a phase of the restore has ended");
+    outcome
 }
 
 /// Leaves PostgreSQL running.
@@ -145,7 +155,8 @@ async fn copy_and_replay(
     // Report a mistake in the target before waiting for the original.
     let size = Box::pin(fit::check_source(&source, &info, restore, binaries.major())).await?.backup.info.size;
     let _expected = room::wait_for_room(&member.server, &member.act_progress, size).await?;
-    let original = original::await_report(member, restore, &source.repository).await?;
+    let original =
+        timed("original", Box::pin(original::await_report(member, restore, &source.repository))).await?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
 
     let (plan, end) = replay(member, binaries, &source, info.clone(), restore, original.position()).await?;
@@ -225,9 +236,10 @@ async fn replay(
     let fresh = member.server.layout.unfinished_data();
     let data = member.server.layout.data();
     kept_work::reuse_files(&member.server.layout).await?;
-    let plan = Box::pin(copy_backup(member, source, info, restore)).await.context(CORRECT_SOURCE)?;
+    let plan =
+        timed("copy", Box::pin(copy_backup(member, source, info, restore))).await.context(CORRECT_SOURCE)?;
     off_thread::rename(fresh, data).await?;
-    let end = Box::pin(recovery::recover(member, binaries, source, &plan, original)).await;
+    let end = timed("replay", Box::pin(recovery::recover(member, binaries, source, &plan, original))).await;
     Ok((plan, end.context(CORRECT_SOURCE)?))
 }
 

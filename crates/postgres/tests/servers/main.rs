@@ -23,6 +23,7 @@ mod own_sessions;
 mod paced_checkpoint;
 mod passwords;
 mod planned_stop;
+mod planted_damage;
 mod planted_files;
 mod proxied_login;
 mod proxy_certificate;

@@ -1,6 +1,8 @@
 //! Rebuilds the indexes that the image sorts differently, and verifies restored data. That takes hours for a large
 //! database, so edits of the spec apply while it runs.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -11,8 +13,9 @@ use postgres::catalog::collations::rebuild::rebuild_indexes;
 use postgres::command::checksums;
 use postgres::command::process_work::ProcessWork;
 use postgres::files::binaries::Binaries;
-use postgres::verification::amcheck::{check_database, list_databases};
+use postgres::verification::amcheck::{Amcheck, list_databases};
 
+use super::timed;
 use crate::acts::stop;
 use crate::backups::reading::backup_files::restore_processes;
 use crate::configuration::cluster_config::ClusterConfig;
@@ -44,15 +47,14 @@ pub(super) async fn rebuild_for_collations(member: &Member) -> anyhow::Result<Op
     Ok(CollationSurvey::read(layout).await?.change_from_catalog().map(|change| change.to_string()))
 }
 
-/// Checks the tables and indexes, stops the server, and checks the checksums.
+/// Checks the tables and indexes, stops the server, and checks the checksums in the files that it has not read.
 pub(super) async fn verify_and_stop(member: &Member, binaries: &Binaries) -> anyhow::Result<()> {
-    unless_skipped(member, Box::pin(check_structure(member))).await?;
-    stop::stop_postgres(member, StopMode::Fast).await?;
+    let structure = timed("tables and indexes", Box::pin(check_structure(member)));
+    let verified = unless_skipped(member, structure).await?;
+    timed("stop", Box::pin(stop::stop_postgres(member, StopMode::Fast))).await?;
     if member.server.read_control_file(binaries).await?.checksums {
-        let noted = |done, total| member.act_progress.note("checking the restored data", done, Some(total));
-        let data = member.server.layout.data();
-        unless_skipped(member, async { Ok(checksums::check(binaries, &data, STALL_TIMEOUT, noted).await?) })
-            .await?;
+        let rest = Box::pin(check_checksums(member, binaries, verified.unwrap_or_default()));
+        unless_skipped(member, timed("checksums", rest)).await?;
     }
     Ok(())
 }
@@ -71,36 +73,50 @@ pub(super) fn chosen_processes(member: &Member) -> Option<u16> {
     member.settings().ok()?.restore.as_ref()?.processes
 }
 
-async fn unless_skipped(
+/// Returns `None` if the check is skipped.
+async fn unless_skipped<T>(
     member: &Member,
-    check: impl Future<Output = anyhow::Result<()>>,
-) -> anyhow::Result<()> {
+    check: impl Future<Output = anyhow::Result<T>>,
+) -> anyhow::Result<Option<T>> {
     tokio::select! {
         biased;
         () = wait_for_spec(member, |restore| restore.skip_verification) => {
             tracing::info!("the verification is skipped");
-            Ok(())
+            Ok(None)
         }
-        checked = check => checked.context(FAILED),
+        checked = check => checked.map(Some).context(FAILED),
     }
 }
 
 /// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation still differs: the
-/// user has accepted that, and can rebuild them only if the cluster opens.
-async fn check_structure(member: &Member) -> anyhow::Result<()> {
+/// user has accepted that, and can rebuild them only if the cluster opens. Returns the files whose checksums this
+/// has verified.
+async fn check_structure(member: &Member) -> anyhow::Result<BTreeSet<PathBuf>> {
+    const WHAT: &str = "checking tables and indexes";
     let layout = &member.server.layout;
     let collations = CollationSurvey::read(layout).await?;
     let databases = list_databases(&*member.server.session().await?).await?;
+    let mut amcheck = Amcheck::new(layout).await?;
+    for database in &databases {
+        let skipped = collations.suspect_indexes(&database.to_string());
+        amcheck.add_database(database.as_ref(), &skipped).await?;
+    }
     let sessions = || restore_processes(chosen_processes(member));
     let watch = |process| {
         let work = move |postmaster| ProcessWork::of_session(postmaster, process);
-        member.sample_work("checking tables and indexes", STALL_TIMEOUT, work)
+        member.sample_work(WHAT, STALL_TIMEOUT, work)
     };
-    for database in &databases {
-        let skipped = collations.suspect_indexes(&database.to_string());
-        let checked = check_database(layout, database.as_ref(), &skipped, sessions, watch).await;
-        checked.with_context(|| format!("database {database}"))?;
-    }
+    let verified = amcheck.run(sessions, watch, |done| member.act_progress.note(WHAT, done, None)).await?;
     tracing::info!(databases = databases.len(), "checked tables and indexes");
-    Ok(())
+    Ok(verified)
+}
+
+async fn check_checksums(
+    member: &Member,
+    binaries: &Binaries,
+    verified: BTreeSet<PathBuf>,
+) -> anyhow::Result<()> {
+    let noted = |done, total| member.act_progress.note("checking the restored data", done, Some(total));
+    let (data, processes) = (member.server.layout.data(), restore_processes(chosen_processes(member)));
+    Ok(checksums::check(binaries, &data, verified, processes, STALL_TIMEOUT, noted).await?)
 }
