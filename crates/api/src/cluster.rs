@@ -53,7 +53,7 @@ pub use postgres::{HbaSecret, Postgres, SuperuserLogin, TlsVersion, Tuning};
 pub use proxy::{Proxy, ProxyMode};
 pub use restore::{Restore, RestoreTarget};
 pub use restore_drill::{LastDrill, Obstacle, RestoreDrill, RestoreDrillStatus, RunningDrill};
-pub use restore_status::{LastStop, RestoreEnd, Restored, WalSwitch};
+pub use restore_status::{LastStop, RestoreEnd, RestoreProof, Restored, WalSwitch};
 pub use scheduling::{Resources, Scheduling, SecurityContext};
 pub use service_account::MemberAccount;
 pub use services::{

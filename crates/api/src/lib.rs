@@ -57,7 +57,7 @@ pub use cluster::{AzureIdentity, GcsIdentity, MemberAccount, S3Identity};
 pub use cluster::{CommonMetadata, ExternalTrafficPolicy, ServiceOptions};
 pub use cluster::{FailoverCode, ProblemCode, RefusalCode};
 pub use cluster::{FaultyVolume, Remount, VolumeFault};
-pub use cluster::{LastStop, RestoreEnd, Restored, WalSwitch};
+pub use cluster::{LastStop, RestoreEnd, RestoreProof, Restored, WalSwitch};
 pub use cluster::{LogicalReplication, LogicalSlotStatus, SlotLoss};
 pub use cluster::{Pool, PoolRole, ReplayStatus};
 pub use crd::{UNOBSERVED, crds};

@@ -67,6 +67,7 @@ const TESTS: [(&str, Test); 47] = [
     ("copied-volumes", |it| Box::pin(leftovers::copied_volumes_leave_the_original_alone(it))),
     ("leftover-jobs-and-slots", |it| Box::pin(leftovers::copy_leaves_the_original_alone(it))),
     ("chain-changed-collation", |it| Box::pin(chain::changed_collation_is_rebuilt(it))),
+    ("chain-rehearsed-restore", |it| Box::pin(chain::rehearsed_data_is_verified_once(it))),
     ("last-wal-at-deletion", |it| Box::pin(last_wal::is_not_left_to_a_deleted_standby(it))),
     ("last-wal-of-a-busy-cluster", |it| Box::pin(last_wal::is_whole_after_a_busy_stop(it))),
     ("last-wal-before-first-check", |it| Box::pin(last_wal::reaches_an_unchecked_repository(it))),

@@ -11,6 +11,7 @@ mod kept_work;
 mod original;
 mod plan;
 mod recovery;
+mod rehearsal;
 mod room;
 mod selection;
 mod successor;
@@ -119,10 +120,16 @@ async fn restore_and_verify(
         note.write(replayed.clone()).await?;
         replayed
     };
-    let Replayed { mut restored, from, .. } = replayed;
+    let Replayed { mut restored, from, unverified, .. } = replayed;
     restored.collation_change =
         timed("collations", Box::pin(verification::rebuild_for_collations(member))).await?;
-    Box::pin(verification::verify_and_stop(member, binaries)).await?;
+    restored.verified_in_rehearsal = unverified.is_some() && unverified == restore.rehearsal;
+    if restored.verified_in_rehearsal {
+        tracing::info!("the rehearsal has verified this backup at this position");
+        timed("stop", Box::pin(stop::stop_postgres(member, StopMode::Fast))).await?;
+    } else if Box::pin(verification::verify_and_stop(member, binaries)).await? {
+        restored.proof = unverified;
+    }
     directory_name::note_source(&member.server.layout.data(), &wanted.cluster.identity, from).await?;
     tracing::info!(lsn = ?restored.lsn, end = ?restored.end, "restored");
     Ok(Some(restored))
@@ -152,14 +159,17 @@ async fn copy_and_replay(
         .await
         .context(CORRECT_SOURCE)?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
+    let request = rehearsal::digest_request(restore, &selected.repository.name, &selected.uid);
+    let pinned = Box::new(rehearsal::pin(restore, &request, &info));
     // Report a mistake in the target before waiting for the original.
-    let size = Box::pin(fit::check_source(&source, &info, restore, binaries.major())).await?.backup.info.size;
+    let size = Box::pin(fit::check_source(&source, &info, &pinned, binaries.major())).await?.backup.info.size;
     let _expected = room::wait_for_room(&member.server, &member.act_progress, size).await?;
     let original =
-        timed("original", Box::pin(original::await_report(member, restore, &source.repository))).await?;
+        timed("original", Box::pin(original::await_report(member, &pinned, &source.repository))).await?;
     let info = source.info().await.context(CORRECT_SOURCE)?;
 
-    let (plan, end) = replay(member, binaries, &source, info.clone(), restore, original.position()).await?;
+    let (mut plan, end) =
+        replay(member, binaries, &source, info.clone(), &pinned, original.position()).await?;
     let mut restored = end::judge(&plan, &info, &end, &original)?;
     let doubtful = selected.doubtful.filter(|_| !end::is_confirmed(&restored, &original));
     restored.doubtful_repository = selected.unchecked.or(doubtful);
@@ -178,8 +188,9 @@ async fn copy_and_replay(
         let lsn = Some(before.to_string());
         let timeline = Some(plan.timeline);
         let target = Some(RestoreTarget { lsn, timeline, exclusive: true, ..RestoreTarget::default() });
-        let again = Restore { target, ..restore.clone() };
-        let (plan, earlier) = replay(member, binaries, &source, info.clone(), &again, None).await?;
+        let again = Restore { target, ..*pinned };
+        let (second_plan, earlier) = replay(member, binaries, &source, info.clone(), &again, None).await?;
+        plan = second_plan;
         // No commit lies between the two ends, so only the position differs.
         restored.lsn = end::judge(&plan, &info, &earlier, &OriginalReport::Nothing)?.lsn;
     }
@@ -203,7 +214,8 @@ async fn copy_and_replay(
     };
     let restored =
         Restored { cluster_uid: Some(selected.uid), later_cluster_uid: selected.later, ..restored };
-    Ok(Some(Replayed { choice: kept_work::choice_here(wanted), restored, from }))
+    let unverified = rehearsal::proof_of(request, &plan, &restored);
+    Ok(Some(Replayed { choice: kept_work::choice_here(wanted), restored, from, unverified }))
 }
 
 /// Opens the directory, and those from before takeovers if it has no backup for this restore.

@@ -4,6 +4,8 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::MicroTime;
 use kube::KubeSchema;
 use serde::{Deserialize, Serialize};
 
+use super::RestoreProof;
+
 /// Starts the cluster from the backups of another cluster instead of an empty database.
 #[derive(KubeSchema, Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -66,6 +68,11 @@ pub struct Restore {
     /// Skips the verification of checksums, tables and indexes, to save time or to rescue a damaged database.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub skip_verification: bool,
+
+    /// The `status.restored.proof` of an earlier restore with the same source and target. This one then takes the same
+    /// backup to the same position, and does not verify it again. Any other proof is ignored. `restore --in-place` sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rehearsal: Option<Box<RestoreProof>>,
 
     /// Accepts restored data that lacks the database or the owner of `bootstrap.init`, because they were
     /// dropped on purpose in the original. The application's Secret does not work then.

@@ -67,6 +67,30 @@ pub struct Restored {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 1024))]
     pub missing_modules: Option<String>,
+    /// Set if the restore has reached its target without a doubt, and has itself verified the data.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub proof: Option<Box<RestoreProof>>,
+    /// Whether the data was not verified again, because it is that of `bootstrap.restore.rehearsal`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub verified_in_rehearsal: bool,
+}
+
+/// Identifies restored data that has passed the verification.
+#[derive(KubeSchema, Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct RestoreProof {
+    /// A digest of the source, the target and the image's collation libraries.
+    #[schemars(length(max = 64))]
+    pub request: String,
+    /// The backup's name in the repository.
+    #[schemars(length(max = 63))]
+    pub backup: String,
+    /// The timeline that was followed.
+    #[schemars(range(min = 1))]
+    pub timeline: u32,
+    /// Where the data ends in the write-ahead log.
+    #[schemars(length(max = 17))]
+    pub lsn: String,
 }
 
 impl Restored {

@@ -52,6 +52,7 @@ impl DataOrigin {
         if let Some(restore) = &mut bootstrap.restore {
             (restore.checks, restore.skip_verification, restore.allow_missing_database) =
                 (Vec::new(), false, false);
+            restore.rehearsal = None;
         }
         Self { storage_class: spec.storage.storage_class.clone(), bootstrap }
     }

@@ -100,6 +100,7 @@ async fn carry_out(mut journal: Journal, arguments: &cli::Restore) -> Result<Out
         if journal.state.accepts_collation_change != arguments.accept_collation_change {
             journal.state.accepts_collation_change = arguments.accept_collation_change;
             (journal.state.is_rehearsed, journal.state.rehearsed_at) = (false, None);
+            journal.state.restore.rehearsal = None;
         }
         let is_proved = arguments.no_rehearsal || journal.state.is_rehearsed;
         journal.enter(if is_proved { Stage::Confirm } else { Stage::Rehearse }).await?;

@@ -333,6 +333,23 @@ fn only_the_flag_keeps_the_indexes_of_a_changed_collation() {
 }
 
 #[test]
+fn only_a_rehearsals_proof_spares_the_verification() {
+    let proof = json!({"request": "digest", "backup": "F", "timeline": 1, "lsn": "0/1"});
+    for (flags, expected) in [("", proof.clone()), ("--no-rehearsal", Value::Null)] {
+        let restored = json!({"lsn": "0/1", "end": "Target", "proof": proof});
+        let world = World::new(&json!({}), move |objects| {
+            if let Some(drill) = objects.all.get_mut(DRILL) {
+                drill["status"]["restored"] = restored.clone();
+            }
+        });
+        world.restore(0, flags, "pg is restored");
+        let restore = &world.created(CLUSTER)["bootstrap"]["restore"];
+        assert_eq!((&restore["rehearsal"], &restore["skipVerification"]), (&expected, &Value::Null));
+        assert!(world.store().objects.all[CLUSTER]["spec"]["bootstrap"]["restore"].is_null());
+    }
+}
+
+#[test]
 fn the_flag_of_an_unconfirmed_command_does_not_outlive_it() {
     let world = World::new(&json!({}), |objects| {
         note_diverged_wal(objects, CLAIMS[1]);

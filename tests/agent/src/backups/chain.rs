@@ -297,3 +297,29 @@ pub(super) async fn changed_collation_is_rebuilt(cluster: &BackedUpCluster) -> a
     ensure!(restored["collationChange"].is_null(), "{restored}");
     Ok(())
 }
+
+pub(super) async fn rehearsed_data_is_verified_once(cluster: &BackedUpCluster) -> anyhow::Result<()> {
+    let verifications = || cluster.member("pg-0").log(true).matches("checked tables and indexes").count();
+    let it = Recreated::prepare(cluster).await?;
+    it.live("0").await?;
+    cluster.query("pg-0", "SELECT pg_create_restore_point('here')::text").await?;
+    cluster.query("pg-0", "SELECT public.keep()").await?;
+    cluster.archive_all("pg-0").await?;
+
+    it.lose("rehearsal")?;
+    cluster.change_settings(&json!({
+        "restore": {"optional": false, "clusterUid": CLUSTER_UID, "target": {"name": "here"}, "skipVerification": false},
+        "ignoreBackups": api::settings::ALL_BACKUPS,
+    }));
+    it.live("0,1").await?;
+    let proof = cluster.status()["restored"]["proof"].clone();
+    ensure!(proof.is_object() && verifications() == 1, "the rehearsal has proved nothing");
+
+    it.lose("repeated")?;
+    cluster.change_settings(&json!({"restore": {"rehearsal": proof}}));
+    it.live("0,1").await?;
+    let restored = &cluster.status()["restored"];
+    ensure!(verifications() == 1, "the data was verified again: {restored}");
+    ensure!(restored["verifiedInRehearsal"] == true && restored["lsn"] == proof["lsn"], "{restored}");
+    Ok(())
+}

@@ -40,6 +40,8 @@ pub(super) fn judge(
         later_timeline: None,
         doubtful_repository: None,
         deactivated_cron_jobs: Vec::new(),
+        proof: None,
+        verified_in_rehearsal: false,
         unconfirmed_by: match original {
             OriginalReport::Silent { name } if why == RestoreEnd::EndOfArchive => Some(name.clone()),
             _ => None,

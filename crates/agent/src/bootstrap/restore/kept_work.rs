@@ -3,7 +3,7 @@
 //! Its files are always reused, so that only changed ones are downloaded again. If it was interrupted during its
 //! verification, the replay is not repeated either, unless the image has other libraries now.
 
-use api::{MemberSettings, Restored};
+use api::{MemberSettings, RestoreProof, Restored};
 use backup::RestoredFrom;
 use postgres::Layout;
 use postgres::files::durable_file::DurableFile;
@@ -22,6 +22,9 @@ pub(super) struct Replayed {
     pub(super) choice: Value,
     pub(super) restored: Restored,
     pub(super) from: RestoredFrom,
+    /// What the verification would prove.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) unverified: Option<Box<RestoreProof>>,
 }
 
 /// The [`choice_of_data`] with this image's libraries. An interrupted rebuild leaves indexes in their order, while the

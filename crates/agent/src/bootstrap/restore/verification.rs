@@ -48,15 +48,17 @@ pub(super) async fn rebuild_for_collations(member: &Member) -> anyhow::Result<Op
 }
 
 /// Checks the tables and indexes, stops the server, and checks the checksums in the files that it has not read.
-pub(super) async fn verify_and_stop(member: &Member, binaries: &Binaries) -> anyhow::Result<()> {
+/// Returns false if the user has skipped any of it.
+pub(super) async fn verify_and_stop(member: &Member, binaries: &Binaries) -> anyhow::Result<bool> {
     let structure = timed("tables and indexes", Box::pin(check_structure(member)));
     let verified = unless_skipped(member, structure).await?;
+    let mut is_complete = verified.is_some();
     timed("stop", Box::pin(stop::stop_postgres(member, StopMode::Fast))).await?;
     if member.server.read_control_file(binaries).await?.checksums {
         let rest = Box::pin(check_checksums(member, binaries, verified.unwrap_or_default()));
-        unless_skipped(member, timed("checksums", rest)).await?;
+        is_complete &= unless_skipped(member, timed("checksums", rest)).await?.is_some();
     }
-    Ok(())
+    Ok(is_complete)
 }
 
 /// Resolves when the restore's settings satisfy `condition`.

@@ -22,7 +22,14 @@ pub(in crate::status) fn restored(restored: &Restored) -> Option<WantedCondition
         unconfirmed_by,
         ..
     } = restored;
-    let ends = [Some(describe_data(restored)), describe_cron_jobs(restored), describe_repository(restored)];
+    let rehearsal =
+        restored.verified_in_rehearsal.then(|| "it was verified in the rehearsal, and not again".to_owned());
+    let ends = [
+        Some(describe_data(restored)),
+        rehearsal,
+        describe_cron_jobs(restored),
+        describe_repository(restored),
+    ];
     let ends = ends.into_iter().flatten().collect::<Vec<_>>().join("; ");
     let abandoned = describe_abandoned_wal(restored);
     let ends = abandoned.as_ref().map_or_else(|| ends.clone(), |abandoned| format!("{ends}; {abandoned}"));
@@ -163,6 +170,8 @@ mod tests {
         let copy = judge("deactivatedCronJobs", vec![1, 3].into());
         assert_eq!(copy.status, Some(true));
         assert!(copy.message.contains("1, 3; to run one"));
+        let repeated = judge("verifiedInRehearsal", true.into());
+        assert!(repeated.status == Some(true) && repeated.message.contains("verified in the rehearsal"));
     }
 
     #[test]

@@ -58,7 +58,8 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
         Progress::Done(_) | Progress::Doubtful(_) => {
             let restored = temporary.condition(Kind::Restored).context("the rehearsal has no result")?;
             // The operator gives this reason only if it has no other doubt, but also at the end of the archive.
-            let end = temporary.status.as_ref().and_then(|it| it.restored.as_ref()?.end);
+            let outcome = temporary.status.as_ref().and_then(|it| it.restored.as_ref());
+            let end = outcome.and_then(|it| it.end);
             let only_collations_differ =
                 restored.reason == Reason::CollationsDiffer && matches!(end, Some(RestoreEnd::Target));
             ensure!(
@@ -71,6 +72,7 @@ pub(super) async fn advance(journal: &mut Journal) -> Result<Progress> {
                 "the rehearsal has not proved the target: {}",
                 restored.message
             );
+            journal.state.restore.rehearsal = outcome.and_then(|it| it.proof.clone());
             journal.state.is_rehearsed = true;
             journal.state.rehearsed_at = Some(Timestamp::now());
             journal.step(Stage::Confirm, format!("the rehearsal has passed: {}", restored.message)).await

@@ -155,6 +155,7 @@ pub(super) fn retarget(
         repository: repository.or(found.map(|it| &it.repository)).or(before.repository.as_ref()).cloned(),
         cluster_uid: directory.or(found.map(|it| &it.directory)).or(before.cluster_uid.as_ref()).cloned(),
         target: Some(target(arguments)),
+        rehearsal: None,
         ..before.clone()
     };
     let (repository, directory) = restore
