@@ -87,20 +87,20 @@ impl Inventory {
     }
 
     pub(super) async fn count_in_copy(mut self, target: TargetDatabase<'_>) -> Result<Self, ImportFailure> {
-        // The name stays in the server, because it need not be valid UTF-8.
-        const COUNT_CHOSEN: &str = "DO $$DECLARE n text; BEGIN
-            EXECUTE format('SELECT count(*) FROM ONLY %s', current_setting('matriarch.table')::oid::regclass) INTO n;
-            PERFORM set_config('matriarch.rows', n, false); END$$";
-        let session = target.session().await?.with_timeout(Duration::MAX);
-        for oid in self.readable_tables() {
-            session
-                .rows(COUNT, "SELECT set_config('matriarch.table', $1::oid::text, false)", &[&oid])
-                .await?;
-            session.batch(COUNT, COUNT_CHOSEN).await?;
-            let rows: i64 =
-                session.value(COUNT, "SELECT current_setting('matriarch.rows')::int8", &[]).await?;
-            self.counts.insert(oid, rows.unsigned_abs());
-        }
+        // The names stay in the server, because they need not be valid UTF-8. The commits release the locks.
+        const COUNT_CHOSEN: &str = "DO $$DECLARE t oid; n int8; counts int8[] := '{}'; BEGIN
+            FOREACH t IN ARRAY current_setting('matriarch.tables')::oid[] LOOP
+                EXECUTE format('SELECT count(*) FROM ONLY %s', t::regclass) INTO n;
+                counts := counts || n; COMMIT;
+            END LOOP;
+            PERFORM set_config('matriarch.rows', counts::text, false); END$$";
+        const CHOOSE: &str = "SELECT set_config('matriarch.tables', $1::oid[]::text, false)";
+        let (session, tables) = (target.session().await?.with_timeout(Duration::MAX), self.readable_tables());
+        session.rows(COUNT, CHOOSE, &[&tables]).await?;
+        session.batch(COUNT, COUNT_CHOSEN).await?;
+        let rows: Vec<i64> =
+            session.value(COUNT, "SELECT current_setting('matriarch.rows')::int8[]", &[]).await?;
+        self.counts.extend(tables.into_iter().zip(rows.into_iter().map(i64::unsigned_abs)));
         Ok(self)
     }
 
