@@ -9,6 +9,7 @@ mod parameters;
 mod rows;
 mod search_path;
 mod snapshot;
+mod table_copy;
 mod tables;
 
 use postgres::command::program::PgProgram;
@@ -25,6 +26,7 @@ use super::{ImportFailure, ImportPlan, globals};
 use changes::ChangeBaseline;
 use inventory::Inventory;
 use snapshot::LockedSnapshot;
+use table_copy::TableCopier;
 
 pub(super) struct DatabaseCopy<'a> {
     plan: &'a ImportPlan,
@@ -86,7 +88,7 @@ impl<'a> DatabaseCopy<'a> {
             &Inventory::of_copy(self.target).await?,
         )?;
         rows::run_before_schema(
-            &rows::plan_pipes(&self.pg_dump, &self.target.pg_restore(), &tables, &[]),
+            &rows::plan_pipes(&self.pg_dump, &self.target.pg_restore(), &tables, None),
             None,
         )
         .await?;
@@ -145,7 +147,9 @@ impl<'a> DatabaseCopy<'a> {
         let id = snapshot.id().to_owned();
         let pg_dump = self.pg_dump.clone().option("--snapshot", &id);
         let large_tables = snapshot.large_tables().await?;
-        let pipes = rows::plan_pipes(&pg_dump, &self.target.pg_restore(), snapshot.tables(), &large_tables);
+        let copier = TableCopier::new(source, &id, self.target, self.size.bytes / self.jobs() as u64)?;
+        let large = Some((large_tables.as_slice(), &copier));
+        let pipes = rows::plan_pipes(&pg_dump, &self.target.pg_restore(), snapshot.tables(), large);
         let copy = Box::pin(async {
             let definitions = pg_dump.clone().arg("--section=pre-data").arg("--section=post-data");
             let dump = || SchemaArchive::dump(definitions.clone(), self.target, &self.functions);

@@ -20,7 +20,7 @@ pub struct ImportPlan {
     pub exclude_schemas: Vec<String>,
     /// Exact names, not patterns.
     pub exclude_extensions: Vec<String>,
-    /// How many large tables are copied, and how many indexes are built, at the same time.
+    /// How many large tables or parts of them are copied, and how many indexes are built, at the same time.
     pub jobs: usize,
     /// The source's ordinary roles whose code may run as superuser.
     pub trust_roles: Vec<String>,

@@ -1,5 +1,5 @@
-//! Picks from the output of `pg_restore` what explains an error. It also quotes the statement or the row, and with
-//! them users' data or the password of a user mapping.
+//! Picks from the output of `pg_restore` and `psql` what explains an error. They also quote the statement or the row,
+//! and with them users' data or the password of a user mapping.
 
 pub(super) fn without_values(line: &str) -> Option<String> {
     const WHOLE: [&str; 5] = [
@@ -17,10 +17,21 @@ pub(super) fn without_values(line: &str) -> Option<String> {
     let context = line.strip_prefix("CONTEXT:  ").unwrap_or(line);
     if context.starts_with("COPY ") || (line.starts_with("pg_restore: error: ") && line.contains("ERROR:  "))
     {
-        return line.split(": \"").next().map(str::to_owned);
+        return before_value(line);
     }
     let is_plain_detail = line.starts_with("DETAIL:  ") && !line.contains(['"', '(']);
     (is_plain_detail || WHOLE.iter().any(|start| context.starts_with(start))).then(|| line.to_owned())
+}
+
+/// `psql` prints the server's error without a prefix of its own.
+pub(super) fn of_psql_without_values(line: &str) -> Option<String> {
+    const STARTS: [&str; 5] =
+        ["ERROR:  ", "FATAL:  ", "PANIC:  ", "psql: error: ", "connection to server was lost"];
+    if STARTS.iter().any(|start| line.starts_with(start)) { before_value(line) } else { without_values(line) }
+}
+
+fn before_value(line: &str) -> Option<String> {
+    line.split(": \"").next().map(str::to_owned)
 }
 
 /// Users' functions put values into the message, detail and hint of their errors. Only the context, which comes
@@ -46,6 +57,9 @@ mod tests {
             ("Command was: CREATE USER MAPPING", None),
         ] {
             assert_eq!(without_values(line).as_deref(), shown);
+            assert_eq!(of_psql_without_values(line).as_deref(), shown);
         }
+        let refusal = of_psql_without_values("ERROR:  invalid input syntax for type integer: \"hush\"");
+        assert_eq!(refusal.as_deref(), Some("ERROR:  invalid input syntax for type integer"));
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use postgres::command::process_work::ProcessWork;
 use postgres::command::program::{PgProgram, ProgramError};
 use postgres::command::stall::{Sample, StallDetector, Stalled};
-use postgres::server::quoting::quote_identifier;
+use postgres::server::quoting::{IdentifierError, quote_identifier};
 use postgres::server::session::{ConnectError, SessionOptions, SqlError};
 use postgres::settings::SUPERUSER;
 use postgres::settings::conninfo::quote_pair;
@@ -18,13 +18,16 @@ use tokio::task::JoinSet;
 
 use super::ImportFailure;
 use super::globals::BOOTSTRAP_ROLE;
-use super::restore_errors::{hide_raised_text, without_values};
+use super::restore_errors::{hide_raised_text, of_psql_without_values, without_values};
 
 /// How long a part of the import may do no work at all. A scan of a bloated table can send nothing for minutes.
 pub(super) const PATIENCE: Duration = Duration::from_mins(15);
 
 /// How long a backend may take to notice that its `pg_restore` has ended.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
+
+const RESTORE_APPLICATION: &str = "matriarch_restore";
+const LOADING_PSQL: &str = "psql on the member";
 
 /// Definitions and rows may contain secrets, so these sessions log nothing.
 const RESTORE_OPTIONS: &[(&str, &str)] = &[
@@ -70,20 +73,37 @@ impl TargetDatabase<'_> {
     /// A `pg_restore` into this database that stops at the first error. What has no owner in a dump, such as an
     /// extension, goes to the cluster's superuser.
     pub(super) fn pg_restore(&self) -> PgProgram {
-        let settings = SessionSettings::for_users_sql(Some(self.binaries.major())).with_all(RESTORE_OPTIONS);
-        let conninfo = [
-            quote_pair("host", &self.layout.socket_directory().to_string_lossy()),
-            quote_pair("port", &self.layout.port().to_string()),
-            quote_pair("user", SUPERUSER),
-            quote_pair("dbname", self.name),
-            quote_pair("application_name", "pg_restore"),
-            quote_pair("options", &settings.options()),
-        ];
         let program = PgProgram::new(self.binaries.program("pg_restore"));
         // Only with `--verbose` does it name the object that has failed.
         let options = ["--no-password", "--exit-on-error", "--no-tablespaces", "--verbose"];
         let program = options.into_iter().fold(program, PgProgram::arg).showing_only(without_values);
-        program.option("--role", BOOTSTRAP_ROLE).option("--dbname", conninfo.join(" "))
+        program.option("--role", BOOTSTRAP_ROLE).option("--dbname", self.restore_conninfo())
+    }
+
+    /// A `psql` that loads rows with the role and the settings of [`Self::pg_restore`].
+    pub(super) fn psql(&self) -> Result<PgProgram, IdentifierError> {
+        let settings = format!(
+            "SET ROLE {}; SET search_path = ''; SET standard_conforming_strings = on; SET xmloption = content; \
+             SET row_security = off; SET client_min_messages = error",
+            quote_identifier(BOOTSTRAP_ROLE)?
+        );
+        let program = PgProgram::new(self.binaries.program("psql")).named(LOADING_PSQL);
+        let options = ["--no-psqlrc", "--no-password", "--quiet", "--set=ON_ERROR_STOP=1"];
+        let program = options.into_iter().fold(program, PgProgram::arg).showing_only(of_psql_without_values);
+        Ok(program.option("--dbname", self.restore_conninfo()).option("--command", settings))
+    }
+
+    fn restore_conninfo(&self) -> String {
+        let settings = SessionSettings::for_users_sql(Some(self.binaries.major())).with_all(RESTORE_OPTIONS);
+        let pairs = [
+            quote_pair("host", &self.layout.socket_directory().to_string_lossy()),
+            quote_pair("port", &self.layout.port().to_string()),
+            quote_pair("user", SUPERUSER),
+            quote_pair("dbname", self.name),
+            quote_pair("application_name", RESTORE_APPLICATION),
+            quote_pair("options", &settings.options()),
+        ];
+        pairs.join(" ")
     }
 
     /// Runs `work` for as long as the sessions in this database use CPU time. A program that waits for a large
@@ -148,7 +168,7 @@ impl TargetDatabase<'_> {
 
     async fn has_refused(&self, error: &ProgramError) -> bool {
         let ProgramError::Failed { program, status, .. } = error else { return false };
-        *program == self.pg_restore().name()
+        (*program == self.pg_restore().name() || program == LOADING_PSQL)
             && status.code().is_some()
             && matches!(tokio::time::timeout(EXIT_TIMEOUT, self.wait_for_restores()).await, Ok(Ok(())))
     }
@@ -156,9 +176,9 @@ impl TargetDatabase<'_> {
     /// Fails if a backend has crashed: it stays listed until it has taken the server down.
     async fn wait_for_restores(&self) -> Result<(), ImportFailure> {
         const ANY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
-            WHERE datname = current_database() AND application_name = 'pg_restore')";
+            WHERE datname = current_database() AND application_name = $1)";
         let session = self.session().await?;
-        while session.value("look for sessions of pg_restore", ANY, &[]).await? {
+        while session.value("look for sessions of the restore", ANY, &[&RESTORE_APPLICATION]).await? {
             tokio::time::sleep(Duration::from_millis(50)).await;
         }
         Ok(())

@@ -34,19 +34,22 @@ impl EncodedName {
     pub(super) fn lossy(&self) -> String {
         String::from_utf8_lossy(&self.0).into_owned()
     }
+
+    /// The name in double quotes, for a pattern or a statement. The source's own quoting would leave out the
+    /// keywords of later versions.
+    pub(super) fn quoted(&self) -> Vec<u8> {
+        let mut quoted = vec![b'"'];
+        for &byte in &self.0 {
+            quoted.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));
+        }
+        quoted.push(b'"');
+        quoted
+    }
 }
 
-/// An option whose pattern matches only the object with this qualified name.
-pub(super) fn pattern_option(option: &str, parts: &[&EncodedName]) -> OsString {
-    let mut argument = option.as_bytes().to_vec();
-    for (index, part) in parts.iter().enumerate() {
-        argument.extend([if index == 0 { b'=' } else { b'.' }, b'"']);
-        for &byte in &part.0 {
-            argument.extend(std::iter::repeat_n(byte, if byte == b'"' { 2 } else { 1 }));
-        }
-        argument.push(b'"');
-    }
-    OsString::from_vec(argument)
+/// An option whose pattern matches only the object with this quoted name.
+pub(super) fn pattern_option(option: &str, quoted: &[u8]) -> OsString {
+    OsString::from_vec([option.as_bytes(), b"=", quoted].concat())
 }
 
 /// Dumps in the database's own encoding, because a conversion can fail or change characters.
@@ -74,5 +77,5 @@ pub(super) async fn exclusions(
     let names = [json!(plan.exclude_schemas), json!(plan.exclude_extensions)];
     let found: Vec<ExcludedObject> = session.rows("look for what is excluded", EXCLUDED, &names).await?;
     let option = |is_schema| if is_schema { "--exclude-schema" } else { "--exclude-extension" };
-    Ok(found.iter().map(|object| pattern_option(option(object.is_schema), &[&object.name])).collect())
+    Ok(found.iter().map(|object| pattern_option(option(object.is_schema), &object.name.quoted())).collect())
 }

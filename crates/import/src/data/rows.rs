@@ -1,4 +1,5 @@
-//! Copies rows, sequence values and large objects through pipes from `pg_dump` to `pg_restore`.
+//! Copies rows, sequence values and large objects through pipes: large tables from one queue, largest first, and
+//! all else from `pg_dump` to `pg_restore`.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -8,18 +9,24 @@ use postgres::command::program::PgProgram;
 use postgres::server::session::column;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
+use tokio_postgres::error::SqlState;
 
-use super::tables::SourceTable;
+use super::table_copy::TableCopier;
+use super::tables::{LargeTable, SourceTable};
 use crate::ImportFailure;
 use crate::foreign::until_snapshot_is_found;
 use crate::progress::{DataSize, ProgressReporter};
 use crate::target::{PATIENCE, TargetDatabase};
 
-/// An empty table counts only when its database is complete.
+/// An empty table counts only when its database is complete. A table that was truncated for its load cannot be
+/// measured until that commits, so the bytes that it has received count instead.
 const ARRIVED: &str = "
-    SELECT (coalesce(sum(pg_table_size(oid)), 0) + pg_relation_size('pg_largeobject'))::int8,
+    WITH loading AS (SELECT relation FROM pg_locks WHERE locktype = 'relation' AND mode = 'AccessExclusiveLock')
+    SELECT (coalesce(sum(pg_table_size(oid)), 0) + pg_relation_size('pg_largeobject')
+            + (SELECT coalesce(sum(bytes_processed), 0) FROM pg_stat_progress_copy WHERE relid IN (TABLE loading)))::int8,
            count(*) FILTER (WHERE oid NOT IN (SELECT relid FROM pg_stat_progress_copy))
-    FROM pg_class WHERE CASE WHEN relkind = 'r' AND oid >= 16384 THEN pg_relation_size(oid) > 0 END";
+    FROM pg_class
+    WHERE CASE WHEN relkind = 'r' AND oid >= 16384 AND oid NOT IN (TABLE loading) THEN pg_relation_size(oid) > 0 END";
 
 pub(super) struct RowPipes {
     before_schema: Option<ProgramPipe>,
@@ -30,11 +37,12 @@ pub(super) struct RowPipes {
     rest: ProgramPipe,
 }
 
+/// Without `large`, `pg_dump` copies everything.
 pub(super) fn plan_pipes(
     pg_dump: &PgProgram,
     pg_restore: &PgProgram,
     all: &[SourceTable],
-    large: &[SourceTable],
+    large: Option<(&[LargeTable], &TableCopier)>,
 ) -> RowPipes {
     let data = pg_dump.clone().arg("--section=data").arg("--strict-names");
     let pipe = |option: &str, tables: &[SourceTable]| ProgramPipe {
@@ -44,11 +52,21 @@ pub(super) fn plan_pipes(
     let configuration: Vec<_> = all.iter().filter(|table| table.is_configuration).cloned().collect();
     let (early, later): (Vec<_>, Vec<_>) =
         configuration.iter().cloned().partition(SourceTable::precedes_schema);
+    let (mut queue, mut taken) = (Vec::new(), configuration);
+    if let Some((tables, copier)) = large {
+        for large in tables {
+            match &large.columns {
+                Some(columns) => queue.extend(copier.plan(large, columns)),
+                None => queue.push(pipe("--table", std::slice::from_ref(&large.table))),
+            }
+            taken.push(large.table.clone());
+        }
+    }
     RowPipes {
         before_schema: (!early.is_empty()).then(|| pipe("--table", &early)),
         configuration: (!later.is_empty()).then(|| pipe("--table", &later)),
-        large: large.chunks(1).map(|table| pipe("--table", table)).collect(),
-        rest: pipe("--exclude-table-data", &[configuration.as_slice(), large].concat()),
+        large: queue,
+        rest: pipe("--exclude-table-data", &taken),
     }
 }
 
@@ -116,12 +134,17 @@ async fn measure_repeatedly(
 ) -> Result<Infallible, ImportFailure> {
     const WHAT: &str = "measure the copied tables";
     let session = target.session().await?;
+    // A load can begin during a measurement.
+    session.batch(WHAT, "SET lock_timeout = '1s'").await?;
     let mut took = Duration::ZERO;
     loop {
         // With thousands of tables, measuring must not take a noticeable part of the time.
         tokio::time::sleep((took * 20).clamp(Duration::from_secs(1), Duration::from_secs(30))).await;
         let started = Instant::now();
-        let row = session.row(WHAT, ARRIVED, &[]).await?;
+        let row = match session.row(WHAT, ARRIVED, &[]).await {
+            Err(error) if error.code() == Some(&SqlState::LOCK_NOT_AVAILABLE) => continue,
+            row => row?,
+        };
         took = started.elapsed();
         let amount = |index| column(WHAT, &row, index).map(i64::unsigned_abs);
         report(DataSize { bytes: amount(0)?, tables: amount(1)? });

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use tokio_postgres::error::SqlState;
 
 use super::inventory::Inventory;
-use super::tables::{self, SourceTable, TableOid};
+use super::tables::{self, LargeTable, SourceTable, TableOid};
 use crate::foreign::{ForeignDatabase, ForeignError, ForeignSession, LOCK_PATIENCE};
 use crate::{ImportFailure, ImportPlan, survey};
 
@@ -102,7 +102,7 @@ impl LockedSnapshot {
         &self.tables
     }
 
-    pub(super) async fn large_tables(&mut self) -> Result<Vec<SourceTable>, ForeignError> {
+    pub(super) async fn large_tables(&mut self) -> Result<Vec<LargeTable>, ForeignError> {
         tables::find_large(&mut self.locker, &self.tables).await
     }
 

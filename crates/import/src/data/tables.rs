@@ -28,11 +28,7 @@ const SIZE: &str = "
            count(*) AS tables
     FROM pg_class JOIN unnest($1::oid[]) oid USING (oid) WHERE relkind = 'r'";
 
-/// One `pg_dump` gets an argument for each of these tables. The limit keeps them far below the 2 MiB that Linux
-/// allows by default.
-const LARGE: &str = "
-    SELECT oid::int8 FROM unnest($1::oid[]) oid, pg_table_size(oid) bytes
-    WHERE bytes > 64 * 1024 * 1024 ORDER BY bytes DESC LIMIT 2000";
+const LARGE: &str = include_str!("large_tables.sql");
 
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 pub(super) struct SourceTable {
@@ -51,8 +47,21 @@ impl SourceTable {
     }
 
     pub(super) fn as_option(&self, option: &str) -> OsString {
-        pattern_option(option, &[&self.schema, &self.name])
+        pattern_option(option, &self.quoted())
     }
+
+    pub(super) fn quoted(&self) -> Vec<u8> {
+        [self.schema.quoted(), self.name.quoted()].join(&b'.')
+    }
+}
+
+pub(super) struct LargeTable {
+    pub(super) table: SourceTable,
+    pub(super) bytes: u64,
+    /// Without TOAST.
+    pub(super) pages: u64,
+    /// The columns that a dump has values of. `None` if only `pg_dump` can copy the table.
+    pub(super) columns: Option<Vec<EncodedName>>,
 }
 
 #[derive(Deserialize)]
@@ -91,12 +100,18 @@ pub(super) async fn measure(
 pub(super) async fn find_large(
     session: &mut ForeignSession,
     tables: &[SourceTable],
-) -> Result<Vec<SourceTable>, ForeignError> {
-    let large: Vec<TableOid> = session.rows("find the large tables", LARGE, &[oids(tables)]).await?;
-    Ok(large
-        .iter()
-        .filter_map(|it| find(tables, it.oid))
-        .filter(|it| !it.is_configuration)
-        .cloned()
-        .collect())
+) -> Result<Vec<LargeTable>, ForeignError> {
+    #[derive(Deserialize)]
+    struct MeasuredTable {
+        oid: u32,
+        bytes: u64,
+        pages: u64,
+        columns: Option<Vec<EncodedName>>,
+    }
+    let large: Vec<MeasuredTable> = session.rows("find the large tables", LARGE, &[oids(tables)]).await?;
+    let describe = |MeasuredTable { oid, bytes, pages, columns }| {
+        let table = find(tables, oid).filter(|it| !it.is_configuration)?.clone();
+        Some(LargeTable { table, bytes, pages, columns })
+    };
+    Ok(large.into_iter().filter_map(describe).collect())
 }

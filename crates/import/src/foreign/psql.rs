@@ -16,6 +16,15 @@ use super::ForeignError;
 const END: &str = "end:";
 const SUCCESS: &str = "00000";
 
+/// A `psql` that prints only values, and errors without their statement.
+pub(super) fn plain_psql(program: &Path, conninfo: &str) -> PgProgram {
+    ["--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only"]
+        .into_iter()
+        .fold(PgProgram::new(program), PgProgram::arg)
+        .option("--set", "VERBOSITY=terse")
+        .option("--dbname", conninfo)
+}
+
 /// Dropping it kills the program. It also exits when this process dies, because its input then ends.
 #[derive(Debug)]
 pub(super) struct Psql {
@@ -27,11 +36,8 @@ pub(super) struct Psql {
 
 impl Psql {
     pub(super) fn start(program: &Path, conninfo: &str) -> Result<Self, ForeignError> {
-        let options = ["--no-psqlrc", "--no-password", "--quiet", "--no-align", "--tuples-only"];
-        let program = options.into_iter().fold(PgProgram::new(program), PgProgram::arg);
-        let program =
-            program.option("--set", "VERBOSITY=terse").option("--set", format!("SQLSTATE={SUCCESS}"));
-        let mut command = program.option("--dbname", conninfo).command();
+        let mut command =
+            plain_psql(program, conninfo).option("--set", format!("SQLSTATE={SUCCESS}")).command();
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
         let mut child = command.spawn().map_err(ForeignError::Run)?;
         let output =

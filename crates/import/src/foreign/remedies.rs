@@ -69,7 +69,7 @@ const REMEDIES: &[(&[&str], &str)] = &[
         "If this version no longer has that object, REVOKE the rights that were granted on it on the source",
     ),
     (
-        &["PQgetCopyData() failed"],
+        &["PQgetCopyData() failed", "COPY data transfer failed"],
         "Look for the reason in the source's log. It also ends a connection that has read nothing for 60 s, as when the \
          member's volume stalls",
     ),

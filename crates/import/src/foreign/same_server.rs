@@ -15,7 +15,7 @@ pub(super) const MOST_CONNECTIONS: usize = 200;
 /// All pauses together outlast a name server that changes its answer every few seconds.
 pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
-/// Repeats a `pg_dump` that has not found `snapshot`, and has therefore written nothing.
+/// Repeats a `pg_dump` or `psql` that has not found `snapshot`, and has therefore written nothing.
 pub(crate) async fn until_snapshot_is_found<T, Dump>(
     snapshot: &str,
     dump: impl Fn() -> Dump,

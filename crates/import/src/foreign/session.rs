@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use postgres::command::program::PgProgram;
 use postgres::server::quoting::{IdentifierError, quote_literal};
 use postgres::steps::{self, StepKind};
 use postgres::{Binaries, Major};
@@ -10,7 +11,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::psql::Psql;
+use super::psql::{Psql, plain_psql};
 use super::same_server::{MOST_CONNECTIONS, PAUSE};
 use super::{ForeignError, ForeignServer, PINNED};
 
@@ -126,6 +127,16 @@ impl ForeignDatabase {
         let mut psql = Psql::start(&self.psql, &self.conninfo)?;
         psql.ask(LOG_IN, "", LOGIN_TIMEOUT).await?;
         Ok(ForeignSession { psql, database: self.clone(), timeout: QUERY_TIMEOUT })
+    }
+
+    /// Unlike a session, it may reach another of the host's servers.
+    pub(crate) fn psql(&self) -> PgProgram {
+        plain_psql(&self.psql, &self.conninfo).named("psql on the source")
+    }
+
+    /// Whether the server can read a range of `ctid` without a scan of the whole table.
+    pub(crate) fn has_range_scans(&self) -> bool {
+        self.version_number >= 140_000
     }
 
     pub(crate) fn conninfo(&self) -> &str {

@@ -41,6 +41,7 @@ pub struct ProgramOutput {
 #[derive(Debug, Clone)]
 pub struct PgProgram {
     path: PathBuf,
+    name: Option<&'static str>,
     args: Vec<OsString>,
     like_server: bool,
     shown_lines: fn(&str) -> Option<String>,
@@ -50,6 +51,7 @@ impl PgProgram {
     pub fn new(path: impl Into<PathBuf>) -> Self {
         Self {
             path: path.into(),
+            name: None,
             args: Vec::new(),
             like_server: false,
             shown_lines: |line| Some(line.to_owned()),
@@ -89,8 +91,15 @@ impl PgProgram {
         (self.shown_lines)(line)
     }
 
+    /// Tells two uses of one program apart in errors and steps.
+    #[must_use]
+    pub fn named(self, name: &'static str) -> Self {
+        Self { name: Some(name), ..self }
+    }
+
     pub fn name(&self) -> String {
-        self.path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+        let file = self.path.file_name().unwrap_or_default();
+        self.name.map_or_else(|| file.to_string_lossy().into_owned(), str::to_owned)
     }
 
     /// The program is killed when its process handle is dropped.
