@@ -41,7 +41,7 @@ async fn secrets_and_durability(importing: &ImportingCluster) -> Result<()> {
         failed = importing.wait_for_import() => failed?,
     }
     let (server, file) = (Endpoint::superuser_of(member), member.tls().join("import/pgpass"));
-    ensure!(server.sql("postgres", SETTINGS).await? == "off|off|minimal|0|off");
+    ensure!(server.sql("postgres", SETTINGS).await? == "off|off|minimal|4|off");
     ensure!(
         fs::read_to_string(&file)?.contains(MARK) && file.metadata()?.permissions().mode() & 0o777 == 0o600
     );

@@ -2,6 +2,8 @@
 //!
 //! The parameters are on the command line, so that no later start can inherit them.
 
+use std::path::Path;
+
 use anyhow::ensure;
 use ha::{Names, StopMode};
 use postgres::Major;
@@ -22,8 +24,8 @@ const PARAMETERS: &[&str] = &[
     "wal_level=minimal",
     "max_wal_senders=0",
     "wal_keep_size=0",
-    // A worker such as pg_cron would run the source's jobs on half of the data.
-    "max_worker_processes=0",
+    // Only indexes are built in parallel. A parallel query could fill the pod's `/dev/shm`.
+    "max_parallel_workers_per_gather=0",
     "max_logical_replication_workers=0",
     "autovacuum=off",
     // Statements and errors can hold passwords and rows.
@@ -45,6 +47,9 @@ const PARAMETERS_FROM_17: &[&str] = &[
     // A trigger on `login` would fire in the session that is to disable it.
     "event_triggers=off",
 ];
+/// Any other library could start a worker that, like `pg_cron`, runs the source's jobs on half of the data.
+const LIBRARIES_WITHOUT_WORKERS: [&str; 6] =
+    ["auth_delay", "auto_explain", "passwordcheck", "pg_stat_statements", "pgaudit", "vector"];
 /// The sessions of the agent, and those of the import beside its jobs.
 const OTHER_CONNECTIONS: u32 = 15;
 
@@ -61,6 +66,8 @@ pub(super) async fn restart_for_load(member: &Member, binaries: &Binaries, jobs:
     let newer = PARAMETERS_FROM_17.iter().filter(|_| binaries.major() >= Major(17));
     parameters.extend(PARAMETERS.iter().chain(newer).map(ToString::to_string));
     parameters.push(format!("max_connections={connections}"));
+    let allows_workers = !may_start_workers(member).await?;
+    parameters.extend((!allows_workers).then(|| "max_worker_processes=0".to_owned()));
     if let Some(limit) = read_memory_limit().and_then(|limit| limit.try_into().ok()) {
         let session = server.session().await?;
         let shared = session.value("read the shared memory", BYTES, &[&"shared_memory_size"]).await?;
@@ -73,7 +80,29 @@ pub(super) async fn restart_for_load(member: &Member, binaries: &Binaries, jobs:
     server.facts.update(|facts| facts.names = Names::Alone);
     start::write_configuration(member, None, &Names::Alone, GateState::Closed).await?;
     start::launch_with_parameters(member, binaries, &parameters).await?;
-    start::wait_until_up(member).await
+    start::wait_until_up(member).await?;
+    ensure!(
+        !(allows_workers && may_start_workers(member).await?),
+        "spec.postgres.sharedPreloadLibraries was changed meanwhile, so the import begins again"
+    );
+    Ok(())
+}
+
+/// Asks the running server for its libraries.
+async fn may_start_workers(member: &Member) -> anyhow::Result<bool> {
+    const LIBRARIES: &str = "SELECT current_setting('shared_preload_libraries')";
+    let list: String =
+        member.server.session().await?.value("read the preloaded libraries", LIBRARIES, &[]).await?;
+    Ok(has_unknown_library(&list, &member.config.commit_guard))
+}
+
+fn has_unknown_library(list: &str, commit_guard: &Path) -> bool {
+    list.split(',').map(str::trim).any(|library| {
+        let name = library.trim_start_matches("$libdir/").trim_end_matches(".so");
+        !(library.is_empty()
+            || Path::new(library) == commit_guard
+            || LIBRARIES_WITHOUT_WORKERS.contains(&name))
+    })
 }
 
 /// The bytes that each job may sort in. Half of what is left stays for the processes themselves and for dirty pages.
@@ -110,6 +139,16 @@ pub(super) async fn ensure_stopped_cleanly(server: &LocalServer, binaries: &Bina
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_known_libraries_leave_workers_on() {
+        let lists =
+            ["", "/bin/guard.so,pgaudit, $libdir/auto_explain.so", "/bin/guard.so,pg_cron", "/own/pgaudit"];
+        assert_eq!(
+            lists.map(|list| has_unknown_library(list, Path::new("/bin/guard.so"))),
+            [false, false, true, true]
+        );
+    }
 
     #[test]
     fn all_sorts_fit_beside_the_shared_memory() {
