@@ -2,6 +2,7 @@
 
 pub mod basebackup;
 pub mod checksums;
+pub mod container;
 pub mod controldata;
 pub(crate) mod deadline;
 pub mod environment;

@@ -1,4 +1,6 @@
-//! Reads the memory limit of the container from its cgroup.
+//! Reads the limits of the container from its cgroup.
+
+use postgres::command::container::ContainerLimits;
 
 /// With cgroup v2 and v1.
 const FILES: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/memory.limit_in_bytes"];
@@ -7,6 +9,11 @@ const FILES: [&str; 2] = ["/sys/fs/cgroup/memory.max", "/sys/fs/cgroup/memory/me
 #[allow(clippy::disallowed_methods, reason = "the kernel answers from memory")]
 pub(crate) fn read_memory_limit() -> Option<u64> {
     parse(&FILES.iter().find_map(|file| std::fs::read_to_string(file).ok())?)
+}
+
+pub(crate) fn read_container_limits() -> ContainerLimits {
+    let processors = std::thread::available_parallelism().map_or(1, usize::from);
+    ContainerLimits { processors, memory: read_memory_limit() }
 }
 
 fn parse(content: &str) -> Option<u64> {

@@ -56,7 +56,7 @@ impl<P: NewPrograms> Converter<'_, P> {
         }
         let at_stop = exclusively(self.layout, stamp_old_files).await?;
         self.configure_directory().await?;
-        let pg_upgrade = self.pg_upgrade(&private_socket(self.layout));
+        let pg_upgrade = self.pg_upgrade(&private_socket(self.layout)).option("--jobs", prepared.jobs);
         let programs = async {
             self.run_program(Invocation { may_start_old_server: true, ..pg_upgrade }).await?;
             self.add_settings_to_converted().await

@@ -30,7 +30,10 @@ pub(super) fn of_pg_upgrade(output: &Path, reports: &Path) -> String {
     let mut details = Vec::new();
     for run in entries(reports, FileType::is_dir) {
         details.extend(entries(&run, FileType::is_file).map(|list| read(&list)));
-        for log in entries(&run.join("log"), FileType::is_file) {
+        // The job that fails first stops the server, and the errors of the others would crowd its own out.
+        let mut logs: Vec<_> = entries(&run.join("log"), FileType::is_file).collect();
+        logs.sort_by_cached_key(|log| fs::metadata(log).and_then(|file| file.modified()).ok());
+        for log in logs {
             details.extend(error_lines(&read(&log)).into_iter().map(str::to_owned));
         }
     }

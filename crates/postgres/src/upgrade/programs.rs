@@ -9,6 +9,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::{Converter, UpgradeError, excerpts};
+use crate::command::container::ContainerLimits;
 use crate::command::environment::server_environment;
 use crate::command::stall::{Sample, run_unless_stalled};
 use crate::files::volume::bytes_below;
@@ -77,6 +78,9 @@ impl Invocation {
 
 pub trait NewPrograms: Sync {
     fn major(&self) -> Major;
+
+    /// Those of the container in which the programs run.
+    fn limits(&self) -> ContainerLimits;
 
     /// The directory in which `pg_upgrade` finds the programs of the old version.
     fn forwarders(&self) -> PathBuf;

@@ -3,6 +3,9 @@
 //! `pg_upgrade --check` restores nothing, so it misses a view on a removed column of the catalog, for example.
 //! The trial therefore also dumps and restores all definitions, with the options that `pg_upgrade` uses.
 
+mod databases;
+mod jobs;
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -11,21 +14,19 @@ use tokio::time::Instant;
 use super::conversion::all_roles::save_settings;
 use super::directories::{exclusively, start_afresh};
 use super::new_directory::TIMEOUT;
-use super::obstacles::{self, list_databases, unless_dropped};
+use super::obstacles::{self, unless_dropped};
 use super::programs::private_socket;
 use super::unicode::{self, UnicodeRelations};
-use super::untrusted_code::SharedSnapshot;
 use super::{Converter, DataObstacle, NewPrograms, PoolParameters, UpgradeError, excerpts, suspect_indexes};
 use crate::catalog::collations::{CollationChange, CollationSurvey, CollationVersions};
 use crate::command::controldata::ControlData;
 use crate::command::deadline::Deadline;
 use crate::files::volume::{VolumeSpace, bytes_below};
 use crate::server::session::ConnectError;
-use crate::{Layout, Major, Session};
+use crate::{Layout, Session};
 
 /// About the size of the catalogs that `initdb` creates.
 const EMPTY_CATALOG_BYTES: u64 = 24 << 20;
-const MOST_DUMPS: usize = 3;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Debug, Clone, Default)]
@@ -33,6 +34,8 @@ pub struct Trial {
     pub obstacles: Vec<DataObstacle>,
     /// About as long as the conversion will take. `None` unless all definitions were restored.
     pub duration: Option<Duration>,
+    /// How many databases were restored at once. Known whenever `duration` is.
+    pub jobs: usize,
     /// About the size of the converted directory without the linked files. Known whenever `duration` is.
     pub catalog_bytes: Option<u64>,
     /// The part of `catalog_bytes` in `pg_xact` and `pg_multixact`. `duration` does not include copying it.
@@ -54,6 +57,8 @@ pub struct PreparedDirectory {
     pub system_identifier: u64,
     /// The versions that have ordered the old data.
     pub(super) collations: CollationVersions,
+    /// The conversion uses as many as the trial has tried and timed.
+    pub(super) jobs: usize,
 }
 
 impl Trial {
@@ -94,7 +99,7 @@ impl<P: NewPrograms> Converter<'_, P> {
             self.create_directory(&old).await?;
             save_settings(self.layout).await?;
             let system_identifier = self.read_new_control().await?.system_identifier;
-            trial.prepared = Some(PreparedDirectory { system_identifier, collations });
+            trial.prepared = Some(PreparedDirectory { system_identifier, collations, jobs: trial.jobs });
         }
         Ok(trial)
     }
@@ -187,50 +192,14 @@ impl<P: NewPrograms> Converter<'_, P> {
             return Ok(false);
         }
         let known = trial.obstacles.len();
-        for name in list_databases(self.layout).await? {
-            let restored = Box::pin(self.try_database(&name)).await;
-            if !matches!(restored, Ok(None)) && !list_databases(self.layout).await?.contains(&name) {
-                continue;
-            }
-            trial.obstacles.extend(restored?);
-        }
+        Box::pin(self.try_databases(trial)).await?;
         save_settings(self.layout).await?;
         let settings = |why| DataObstacle::Restore { what: "a setting of ALTER ROLE ALL".to_owned(), why };
         trial.passes(self.restore_settings().await, settings)?;
         Ok(trial.obstacles.len() == known)
     }
 
-    async fn try_database(&self, name: &str) -> Result<Option<DataObstacle>, UpgradeError> {
-        match self.dump_if_trusted(name).await {
-            Err(UpgradeError::UntrustedCode(code)) => return Ok(Some(DataObstacle::UntrustedCode(code))),
-            Err(UpgradeError::Failed { excerpt, .. }) => {
-                return obstacles::of_failed_dump(self.layout, name, excerpt).await.map(Some);
-            }
-            other => other?,
-        }
-        match self.restore_database(name).await {
-            Err(UpgradeError::Failed { excerpt, .. }) => {
-                Ok(Some(DataObstacle::Restore { what: format!("the database {name:?}"), why: excerpt }))
-            }
-            other => other.map(|()| None),
-        }
-    }
-
-    async fn dump_if_trusted(&self, name: &str) -> Result<(), UpgradeError> {
-        for _ in 0..MOST_DUMPS {
-            let snapshot = SharedSnapshot::export(self.layout, name).await?;
-            if let Some(code) = self.trust.find_untrusted(&snapshot.session, name).await? {
-                return Err(UpgradeError::UntrustedCode(code));
-            }
-            let dumped = self.dump_database(name, &snapshot.name).await;
-            if !snapshot.has_altered_schemas().await? {
-                return dumped;
-            }
-        }
-        Err(UpgradeError::SchemasAltered(name.to_owned()))
-    }
-
-    /// Leaves out tablespaces here and below, because the new server would write into their directories.
+    /// Leaves out tablespaces, because the new server would write into their directories.
     async fn restore_roles(&self) -> Result<(), UpgradeError> {
         let dump = self
             .program("pg_dumpall")
@@ -242,35 +211,6 @@ impl<P: NewPrograms> Converter<'_, P> {
             .connected_to(&private_socket(self.layout))
             .database("template1")
             .flags("--no-psqlrc --set=ON_ERROR_STOP=on --set=VERBOSITY=terse --file=roles.sql");
-        self.run_program(restore).await
-    }
-
-    async fn dump_database(&self, name: &str, snapshot: &str) -> Result<(), UpgradeError> {
-        let major = self.new.major();
-        let dump = self
-            .program("pg_dump")
-            .connected_to(self.layout)
-            .database(name)
-            .flags(if major >= Major(18) {
-                "--no-data --sequence-data --statistics"
-            } else {
-                "--schema-only"
-            })
-            .flags("--binary-upgrade --quote-all-identifiers --no-tablespaces --lock-wait-timeout=10000")
-            .flags("--verbose --no-sync --format=custom --file=database.dump")
-            .option("--snapshot", snapshot);
-        self.run_program(dump).await
-    }
-
-    async fn restore_database(&self, name: &str) -> Result<(), UpgradeError> {
-        let major = self.new.major();
-        let restore = self
-            .program("pg_restore")
-            .connected_to(&private_socket(self.layout))
-            .database(if name == "template1" { "postgres" } else { "template1" })
-            .flags(if matches!(name, "template1" | "postgres") { "--clean" } else { "" })
-            .flags(if major >= Major(17) { "--transaction-size=1000" } else { "" })
-            .flags("--create --no-tablespaces --exit-on-error --verbose database.dump");
         self.run_program(restore).await
     }
 }

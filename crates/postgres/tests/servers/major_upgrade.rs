@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use ha::{Lsn, Position, Timeline};
+use postgres::command::container::ContainerLimits;
 use postgres::settings::HbaLine;
 use postgres::upgrade::{self, CodeTrust, Converter, DataObstacle, Invocation, NewPrograms, UpgradeError};
 use postgres::verification::amcheck::check_database;
@@ -18,11 +19,18 @@ impl NewPrograms for PgLab {
         self.binaries.major()
     }
 
+    fn limits(&self) -> ContainerLimits {
+        ContainerLimits { processors: 2, memory: None }
+    }
+
     fn forwarders(&self) -> PathBuf {
         self.binaries.directory().to_owned()
     }
 
     async fn run(&self, invocation: Invocation) -> io::Result<bool> {
+        // The check reads a working server, so only the conversion may use several jobs.
+        let has_jobs = invocation.args.windows(2).any(|pair| pair == ["--jobs", "2"]);
+        assert_eq!(has_jobs, invocation.may_start_old_server, "{invocation:?}");
         let mut command = tokio::process::Command::from(invocation.command(&self.binaries)?);
         Ok(command.kill_on_drop(true).status().await?.success())
     }
@@ -96,7 +104,7 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     let untouched: String = session.get(r#"SELECT pg_relation_filepath('"t;"')"#).await;
 
     let trial = converter(&one).trial(&[]).await.unwrap();
-    assert_eq!((trial.obstacles, trial.collation_change), (Vec::new(), None));
+    assert_eq!((trial.obstacles, trial.collation_change, trial.jobs), (Vec::new(), None, 2));
     assert!(trial.transaction_bytes >= 2 * 8192 && Some(trial.initdb_duration) < trial.duration);
     let volume = upgrade::VolumeFitness::probe(&two.layout).await;
     assert_eq!(volume.obstacle(trial.catalog_bytes.unwrap()), None);
@@ -346,6 +354,10 @@ struct BeforeDump<'a>(&'a PgLab, postgres::Session, std::sync::Mutex<Vec<&'stati
 impl NewPrograms for BeforeDump<'_> {
     fn major(&self) -> Major {
         self.0.binaries.major()
+    }
+
+    fn limits(&self) -> ContainerLimits {
+        self.0.limits()
     }
 
     fn forwarders(&self) -> PathBuf {

@@ -4,6 +4,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use postgres::command::container::ContainerLimits;
 use postgres::steps::{self, StepKind};
 use postgres::upgrade::{CodeTrust, Invocation, NewPrograms, UpgradeError};
 use postgres::{Binaries, Layout, Major};
@@ -57,8 +58,13 @@ impl NextContainer {
 
     /// The major version of its image. This is cheap, and does not disturb running programs.
     pub async fn major(&self) -> Result<Major, NextError> {
-        let (_, version) = connect::<ImageVersion>(&self.paths.version_socket(), VERSION_TIMEOUT).await?;
-        version.map(Major).map_err(NextError::NoPrograms)
+        Ok(self.read_major().await?.1)
+    }
+
+    async fn read_major(&self) -> Result<(MessageStream, Major), NextError> {
+        let (stream, version) =
+            connect::<ImageVersion>(&self.paths.version_socket(), VERSION_TIMEOUT).await?;
+        Ok((stream, version.map(Major).map_err(NextError::NoPrograms)?))
     }
 
     /// Waits until the programs of former sessions are gone.
@@ -69,7 +75,9 @@ impl NextContainer {
         layout: &Layout,
         trust: &CodeTrust,
     ) -> Result<NextSession, NextError> {
-        let major = self.major().await?;
+        let (mut stream, major) = self.read_major().await?;
+        let limits = timeout(VERSION_TIMEOUT, stream.receive::<ContainerLimits>()).await;
+        let limits = limits.unwrap_or_else(|late| Err(late.into())).map_err(NextError::Unreachable)?;
         self.end_programs(postmaster).await?;
         let old = OldImage {
             binaries: old.clone(),
@@ -78,7 +86,7 @@ impl NextContainer {
             layout: layout.clone(),
             trust: trust.clone(),
         };
-        Ok(NextSession { container: self.clone(), major, old, end: watch::Sender::new(()) })
+        Ok(NextSession { container: self.clone(), major, limits, old, end: watch::Sender::new(()) })
     }
 
     /// Waits until no process of a dropped session, or of a dead agent's, is left in either container. The
@@ -111,6 +119,7 @@ impl NextContainer {
 pub struct NextSession {
     container: NextContainer,
     major: Major,
+    limits: ContainerLimits,
     old: OldImage,
     end: watch::Sender<()>,
 }
@@ -118,6 +127,10 @@ pub struct NextSession {
 impl NewPrograms for NextSession {
     fn major(&self) -> Major {
         self.major
+    }
+
+    fn limits(&self) -> ContainerLimits {
+        self.limits
     }
 
     fn forwarders(&self) -> PathBuf {

@@ -1,4 +1,4 @@
-//! PID 1 of the container `next`. It tells the agent its major version, and starts a keeper for each program.
+//! PID 1 of the container `next`. It tells the agent its major version and limits, and starts a keeper for each program.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -18,6 +18,7 @@ use super::keeper::{KEEPER_COMMAND, kill_descendants};
 use super::messages::{ImageVersion, send_blocking};
 use super::{SharedPaths, forwarder};
 use crate::configuration::agent_config::Directories;
+use crate::configuration::memory_limit::read_container_limits;
 use crate::supervisor::signals::Signals;
 
 /// Flags and environment of `matriarch-agent next`.
@@ -48,7 +49,8 @@ pub(crate) fn serve_agent(config: &NextConfig) -> anyhow::Result<()> {
         reap_keepers()?;
         if let Ok((agent, _)) = versions.accept() {
             // The agent asks again.
-            let _ = send_blocking(&agent, &version);
+            let _ = send_blocking(&agent, &version)
+                .and_then(|()| send_blocking(&agent, &read_container_limits()));
         }
         if let (Ok((agent, _)), Ok(binaries)) = (programs.accept(), &binaries)
             && let Err(error) = start_keeper(agent, binaries, &paths)

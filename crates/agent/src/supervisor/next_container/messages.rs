@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
-/// The major version of the image of `next`, or why it has none.
+/// The major version of the image of `next`, or why it has none. The container's limits follow it.
 pub(super) type ImageVersion = Result<u16, String>;
 
 #[derive(Debug, Serialize, Deserialize)]

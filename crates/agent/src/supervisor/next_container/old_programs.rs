@@ -49,7 +49,7 @@ impl OldPrograms {
         &self.socket
     }
 
-    /// Returns only if the socket fails, or the program must not go on. `pg_upgrade` makes one call at a time.
+    /// Returns only if the socket fails, or the program must not go on. Calls are answered one at a time.
     pub(super) async fn serve(&mut self) -> NextError {
         loop {
             let forwarder = match self.listener.accept().await {
