@@ -13,9 +13,12 @@ use tokio::task::JoinHandle;
 use super::state::is_committed;
 use super::{UpgradeContext, UpgradeState, check, obstacles, outcome, timed};
 use crate::backups::major_upgrade::is_backing_up;
+use crate::configuration::memory_limit::read_container_limits;
 use crate::protocol_state::reader::known_record;
 
 const RETRY_INTERVAL: Duration = Duration::from_secs(10);
+/// Far more than a sample takes, because the analysis shares the container with the buffers and the clients.
+const BYTES_PER_ANALYSIS: u64 = 512 << 20;
 
 /// `run` counts the starts of PostgreSQL, so that a restart begins the job anew.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -169,7 +172,8 @@ async fn finish(context: &UpgradeContext, digest: &str, major: i32) -> anyhow::R
     let indexes_to_rebuild = timed("indexes", postgres::upgrade::indexes_to_rebuild(layout)).await?;
     let early = UpgradeReport { digest: digest.to_owned(), indexes_to_rebuild, ..UpgradeReport::default() };
     context.upgrade.update(|state| state.report.clone_from(&early));
-    let found = timed("analyse", postgres::upgrade::finish(layout)).await?;
+    let jobs = read_container_limits().processes(BYTES_PER_ANALYSIS);
+    let found = timed("analyse", postgres::upgrade::finish(layout, jobs)).await?;
     if !found.unanalysed.is_empty() {
         tracing::warn!(unanalysed = ?found.unanalysed, "some statistics are missing: run ANALYZE there");
     }

@@ -1,7 +1,9 @@
 //! Analyses the upgraded databases, and lists what is left for the user to do.
 
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use futures::future::try_join_all;
 use tokio_postgres::error::SqlState;
 
 use super::UpgradeError;
@@ -28,6 +30,11 @@ const ALL_TABLES: &str = "
     SELECT oid::regclass::text FROM pg_class c
     WHERE relkind IN ('r', 'm', 'p') AND relpersistence <> 't' AND NOT relispartition ORDER BY c.oid DESC";
 
+/// Clients are still coming back, so most of the free connections are left to them.
+const SPARE_CONNECTIONS: &str = "
+    SELECT (current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+        - count(*)) / 4 FROM pg_stat_activity WHERE backend_type = 'client backend'";
+
 const OUTDATED_EXTENSIONS: &str = "
     SELECT format('%I.%I (%s, now %s)', current_database(), name, installed_version, default_version)
     FROM pg_available_extensions WHERE installed_version <> default_version ORDER BY name";
@@ -51,13 +58,13 @@ impl Finished {
     }
 }
 
-/// Needs a primary of the new version, and can be repeated.
-pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
+/// Needs a primary of the new version, and can be repeated. Analyses at most `jobs` tables at once.
+pub async fn finish(layout: &Layout, jobs: usize) -> Result<Finished, UpgradeError> {
     let databases = list_databases(layout).await?;
-    analyse_in_stages(layout, &databases).await?;
+    analyse_in_stages(layout, &databases, jobs).await?;
     let mut finished = Finished::default();
     for database in &databases {
-        let result = finish_database(layout, database).await;
+        let result = finish_database(layout, database, jobs).await;
         let found = unless_dropped(layout, database, result).await?.unwrap_or_default();
         finished.unanalysed.extend(found.unanalysed);
         finished.outdated_extensions.extend(found.outdated_extensions);
@@ -65,10 +72,10 @@ pub async fn finish(layout: &Layout) -> Result<Finished, UpgradeError> {
     Ok(finished)
 }
 
-async fn finish_database(layout: &Layout, database: &str) -> Result<Finished, UpgradeError> {
+async fn finish_database(layout: &Layout, database: &str, jobs: usize) -> Result<Finished, UpgradeError> {
     let session = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
     let failed = match list_tables(&session, "list the tables", ALL_TABLES).await? {
-        Some(tables) => analyse(&session, LAST_STAGE, &tables).await?,
+        Some(tables) => Box::pin(analyse(layout, database, LAST_STAGE, &tables, jobs)).await?,
         None => vec!["* (a name is not UTF-8)".to_owned()],
     };
     Ok(Finished {
@@ -77,7 +84,7 @@ async fn finish_database(layout: &Layout, database: &str) -> Result<Finished, Up
     })
 }
 
-async fn analyse_in_stages(layout: &Layout, databases: &[String]) -> Result<(), UpgradeError> {
+async fn analyse_in_stages(layout: &Layout, databases: &[String], jobs: usize) -> Result<(), UpgradeError> {
     let mut missing = Vec::new();
     for database in databases {
         let listed = list_without_statistics(layout, database).await;
@@ -88,10 +95,7 @@ async fn analyse_in_stages(layout: &Layout, databases: &[String]) -> Result<(), 
     }
     for stage in STAGES {
         for (database, tables) in &missing {
-            let analysed = match Session::open_database(layout, database, TABLE_TIMEOUT).await {
-                Ok(session) => analyse(&session, stage, tables).await,
-                Err(error) => Err(error.into()),
-            };
+            let analysed = Box::pin(analyse(layout, database, stage, tables, jobs)).await;
             unless_dropped(layout, database, analysed).await?;
         }
     }
@@ -117,11 +121,39 @@ async fn list_tables(
     }
 }
 
-/// Returns the tables that failed. One team's broken index expression must not hold up the others.
-async fn analyse(session: &Session, stage: &str, tables: &[String]) -> Result<Vec<String>, UpgradeError> {
+/// Returns the tables that failed.
+async fn analyse(
+    layout: &Layout,
+    database: &str,
+    stage: &str,
+    tables: &[String],
+    jobs: usize,
+) -> Result<Vec<String>, UpgradeError> {
+    let first = Session::open_database(layout, database, TABLE_TIMEOUT).await?;
+    let spare: i64 = first.value("count the free connections", SPARE_CONNECTIONS, &[]).await?;
+    let wanted = jobs.min(tables.len()).min(usize::try_from(spare).unwrap_or(0));
+    let mut sessions = vec![first];
+    while sessions.len() < wanted {
+        sessions.push(Session::open_database(layout, database, TABLE_TIMEOUT).await?);
+    }
+    let next = AtomicUsize::new(0);
+    let workers: Vec<_> =
+        sessions.iter().map(|session| analyse_in_turn(session, stage, tables, &next)).collect();
+    let mut failed = try_join_all(workers).await?.concat();
+    failed.sort_unstable();
+    Ok(failed)
+}
+
+/// Takes the `next` table until none is left. One team's broken index expression must not hold up the others.
+async fn analyse_in_turn(
+    session: &Session,
+    stage: &str,
+    tables: &[String],
+    next: &AtomicUsize,
+) -> Result<Vec<String>, UpgradeError> {
     session.batch("choose the size of samples", stage).await?;
     let mut failed = Vec::new();
-    for table in tables {
+    while let Some(table) = tables.get(next.fetch_add(1, Ordering::Relaxed)) {
         let Err(error) = session.batch("analyse a table", &format!("ANALYZE {table}")).await else {
             continue;
         };

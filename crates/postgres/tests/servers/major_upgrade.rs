@@ -141,7 +141,7 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     session.sql("INSERT INTO public.cache (value) VALUES ('new')").await;
     assert_eq!(session.get::<String>(CONTENT).await, "1000 1 large new");
     assert_eq!(session.get::<String>(SETTINGS_OF_ALL).await, for_all_roles);
-    let finished = upgrade::finish(&two.layout).await.unwrap();
+    let finished = upgrade::finish(&two.layout, 2).await.unwrap();
     assert!(matches!(&finished.outdated_extensions[..], [it] if it.contains("citext (1.4")), "{finished:?}");
     assert!(finished.unanalysed.is_empty(), "{finished:?}");
     assert!(upgrade::indexes_to_rebuild(&two.layout).await.unwrap().is_empty());
@@ -162,25 +162,26 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     assert_eq!(one.session_in(DATABASE).await.get::<String>(CONTENT).await, "1000 1 large lost");
 });
 
-each_major!(the_finish_skips_a_database_that_is_dropped, async |lab| {
-    const WAITS: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'PgSleep')";
+each_major!(the_finish_analyses_two_tables_at_once_and_skips_a_dropped_database, async |lab| {
+    const WAITS: &str = "SELECT count(*) = 2 FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
     const SLOW_TABLE: &str = "
         CREATE FUNCTION public.slow(int) RETURNS int IMMUTABLE LANGUAGE sql AS 'SELECT $1 FROM pg_sleep(600)';
         CREATE TABLE public.t AS SELECT 1 AS x;
-        CREATE STATISTICS public.s ON (public.slow(x)) FROM public.t";
+        CREATE STATISTICS public.s ON (public.slow(x)) FROM public.t;
+        CREATE TABLE public.u AS SELECT 1 AS x;
+        CREATE STATISTICS public.z ON (public.slow(x)) FROM public.u";
     let mut one = PgMember::new(&lab, 1);
     one.initialize().await;
     one.sql("CREATE DATABASE doomed").await;
     one.session_in("doomed").await.sql(SLOW_TABLE).await;
     let remove = async {
         let session = one.session_in("postgres").await;
-        while !session.get::<bool>(WAITS).await {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-        }
+        wait_until("both tables are being analysed", async || session.get::<bool>(WAITS).await).await;
         session.sql("DROP DATABASE doomed (FORCE)").await;
         Ok::<_, UpgradeError>(())
     };
-    let (finished, ()) = tokio::try_join!(Box::pin(upgrade::finish(&one.layout)), Box::pin(remove)).unwrap();
+    let (finished, ()) =
+        tokio::try_join!(Box::pin(upgrade::finish(&one.layout, 2)), Box::pin(remove)).unwrap();
     assert!(finished.unanalysed.is_empty(), "{finished:?}");
 });
 

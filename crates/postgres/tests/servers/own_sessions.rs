@@ -121,7 +121,7 @@ each_major!(long_one_table_name_leaves_no_other_database_unanalysed, async |lab|
     one.sql("CREATE DATABASE bytes TEMPLATE template0 LOCALE 'C' ENCODING SQL_ASCII").await;
     one.session_in("bytes").await.sql(IN_LATIN_1).await;
     one.sql("CREATE TABLE public.filled AS SELECT 1 AS x").await;
-    let finished = postgres::upgrade::finish(&one.layout).await.unwrap();
+    let finished = postgres::upgrade::finish(&one.layout, 2).await.unwrap();
     assert_eq!(finished.unanalysed, ["bytes.* (a name is not UTF-8)"]);
     let is_analysed = "SELECT EXISTS (SELECT FROM pg_stats WHERE tablename = 'filled')";
     assert!(one.session().await.get::<bool>(is_analysed).await);
