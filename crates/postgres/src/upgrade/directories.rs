@@ -131,7 +131,10 @@ pub async fn switch_directories(layout: &Layout, system_identifier: u64) -> Resu
         }
         // An earlier call may have been killed between its rename and its flush.
         durable::sync_directory(layout.volume())?;
-        durable::remove_tree(&layout.upgrade_work())?;
+        // Clients wait, so the archive is left to `remove_former`.
+        if std::fs::rename(layout.upgrade_work(), layout.former_data().join("upgrade-work")).is_err() {
+            durable::remove_tree(&layout.upgrade_work())?;
+        }
         layout.prepare()?;
         Ok(true)
     })
@@ -171,12 +174,14 @@ mod tests {
             for (from, to) in &renames[..done] {
                 fs::rename(from, to).unwrap();
             }
+            fs::create_dir(layout.upgrade_work()).unwrap();
             if done == 1 {
                 assert!(matches!(discard(&layout).await, Err(UpgradeError::OnlyCopy)));
             }
             assert!(switch_directories(&layout, 2).await.unwrap());
             assert_eq!(version_of(&layout.data()).unwrap(), Some(Major(18)));
             assert_eq!(version_of(&layout.former_data()).unwrap(), Some(Major(17)));
+            assert!(!layout.upgrade_work().exists());
         }
     }
 

@@ -1,5 +1,6 @@
 //! Converts a running standby: it joins the leader's new catalog with its own files of users' relations.
 
+use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -10,7 +11,7 @@ use super::directories::{exclusively, flush_volume, refuse_if_converted, start_a
 use super::new_directory::TIMEOUT;
 use super::{ArchiveDigest, UpgradeError, UpgradeMarker};
 use crate::command::stall::{Sample, StallDetector, Stalled};
-use crate::files::durable;
+use crate::files::durable::{self, DurableError};
 use crate::replication::conflicts::{Suspects, end_blocking_sessions};
 use crate::server::checkpoint::checkpoint;
 use crate::server::checkpointer_pid;
@@ -97,7 +98,8 @@ pub async fn link(
         durable::remove_tree(&layout.upgrade_data())?;
         archive.unpack(layout)?;
         // The flush would otherwise write the archive too.
-        durable::remove(&layout.upgrade_archive())?;
+        let path = layout.upgrade_archive();
+        fs::remove_file(&path).map_err(DurableError::at("remove", &path))?;
         // The control file is a primary's, but only a recovery creates the main forks of unlogged relations.
         durable::replace_if_changed(&layout.upgrade_data().join("standby.signal"), b"", 0o600)?;
         flush_volume(layout)?;

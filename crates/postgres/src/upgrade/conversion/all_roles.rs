@@ -33,7 +33,9 @@ pub(in crate::upgrade) async fn save_settings(server: &Layout) -> Result<(), Upg
         let _ = writeln!(script, "ALTER ROLE ALL SET {parameter} = {value};");
     }
     exclusively(server, move |layout| {
-        Ok(durable::write(&layout.upgrade_work().join(SCRIPT), script.as_bytes(), 0o600)?)
+        // A crash ends the attempt, so the script needs no flush.
+        durable::replace_if_changed(&layout.upgrade_work().join(SCRIPT), script.as_bytes(), 0o600)?;
+        Ok(())
     })
     .await
 }
