@@ -11,7 +11,7 @@ use postgres::command::stall::{Sample, pause_after, run_unless_stalled};
 use postgres::files::off_thread;
 use tokio::time::Instant;
 
-use crate::configuration::memory_limit::read_memory_limit;
+use crate::configuration::memory_limit::read_container_limits;
 use crate::member::act_progress::ActProgress;
 
 const STALL_TIMEOUT: Duration = Duration::from_secs(600);
@@ -89,15 +89,9 @@ impl<'a> BackupCopy<'a> {
 
 /// The user's choice, or what suits the container.
 pub(crate) fn restore_processes(chosen: Option<u16>) -> usize {
-    let processors = std::thread::available_parallelism().map_or(1, usize::from);
-    chosen.map_or_else(|| default_processes(processors, read_memory_limit()), usize::from)
-}
-
-/// PostgreSQL does not run yet, so the copy may use the whole container.
-fn default_processes(processors: usize, memory_limit: Option<u64>) -> usize {
+    // PostgreSQL does not run yet, so the copy may use the whole container.
     const MEMORY_PER_PROCESS: u64 = 128 << 20;
-    let fitting = memory_limit.and_then(|limit| usize::try_from(limit / MEMORY_PER_PROCESS).ok());
-    processors.min(fitting.unwrap_or(usize::MAX)).clamp(1, 8)
+    chosen.map_or_else(|| read_container_limits().processes(MEMORY_PER_PROCESS), usize::from)
 }
 
 /// The bytes that the files below `directory` take on the volume.
@@ -115,18 +109,4 @@ fn allocated_bytes(directory: &Path) -> u64 {
         Err(_) => 0,
     };
     entries.map(size).sum()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::default_processes;
-
-    #[test]
-    fn a_restore_uses_the_processors_that_its_memory_allows() {
-        for (processors, mebibytes, expected) in
-            [(4, None, 4), (64, None, 8), (64, Some(384), 3), (4, Some(64), 1)]
-        {
-            assert_eq!(default_processes(processors, mebibytes.map(|it: u64| it << 20)), expected);
-        }
-    }
 }
