@@ -98,10 +98,11 @@ impl Session {
     /// Whether the write of a simple Query gives the same result in the extended protocol. If not, it stays a Query,
     /// and commits without a ticket.
     pub(super) fn can_convert(&self, statement: &Statement, text: &[u8], step: &Step<'_>) -> bool {
+        let needs_query = |used: Use| step.database.findings.needs_query(used);
         // `EXECUTE` uses the names of its `PREPARE`, which stay among the recent writes.
-        let prepared = (!statement.uses_prepared.is_empty()).then(|| self.uses.writes());
-        let mut uses = Use::all_in(statement).chain(prepared.into_iter().flatten());
-        !uses.any(|used| step.database.findings.needs_query(used)) && !sql::has_parameter(text, self.dialect)
+        let would_differ = Use::all_in(statement).any(needs_query)
+            || (!statement.uses_prepared.is_empty() && self.uses.may_have_written(needs_query));
+        !would_differ && !sql::has_parameter(text, self.dialect)
     }
 
     /// Runs the write of a simple Query in the extended protocol, because a Query would commit at once and leave

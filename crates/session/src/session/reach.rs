@@ -39,14 +39,19 @@ impl RecentUses {
         }
     }
 
-    pub(super) fn writes(&self) -> impl Iterator<Item = Use> {
-        self.newer.iter().chain(&self.older).copied().filter(|used| *used == used.as_write())
+    /// A full list may lack any name.
+    fn is_full(&self) -> bool {
+        self.newer.len().max(self.older.len()) >= MAX_USES
+    }
+
+    /// Whether the session may have written to a name that passes `test`.
+    pub(super) fn may_have_written(&self, test: impl Fn(Use) -> bool) -> bool {
+        self.is_full()
+            || self.newer.iter().chain(&self.older).any(|&used| used == used.as_write() && test(used))
     }
 
     fn has(&self, used: Use) -> bool {
-        [&self.newer, &self.older]
-            .iter()
-            .any(|uses| uses.len() >= MAX_USES || uses.binary_search(&used).is_ok())
+        self.is_full() || [&self.newer, &self.older].iter().any(|uses| uses.binary_search(&used).is_ok())
     }
 
     fn forget_reviewed(&mut self, last_scan: ScanNumber) {
