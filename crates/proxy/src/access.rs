@@ -140,7 +140,7 @@ impl ClientAccess {
         self.rejection.borrow().clone().map_or(Ok(()), Err)
     }
 
-    fn is_rejected(&self) -> bool {
+    pub(crate) fn is_rejected(&self) -> bool {
         self.rejection.borrow().is_some()
     }
 }

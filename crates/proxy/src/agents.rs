@@ -13,7 +13,7 @@ mod target;
 mod verdict;
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ use session::{Primary, RunId};
 use tokio::sync::watch;
 use tokio::task::spawn_local;
 use tokio::time::Instant;
-use wire::proxy::{Phase, ProxyState, RoleEvent};
+use wire::proxy::{ConnectionLimit, Phase, ProxyState, RoleEvent};
 
 use crate::Flags;
 use crate::certificates::Certificates;
@@ -67,6 +67,8 @@ pub(crate) struct Agents {
     unconfirmed_readers: Unconfirmed,
     /// Those of other proxies.
     pub(crate) definitions: Definitions,
+    /// The limits that have refused other proxies since the pools were last swept.
+    pub(crate) reached_limits: RefCell<HashSet<ConnectionLimit>>,
     pub(crate) backends: Backends,
 }
 
@@ -94,6 +96,7 @@ impl Agents {
             unconfirmed_writers: Unconfirmed::default(),
             unconfirmed_readers: Unconfirmed::default(),
             definitions: Definitions::default(),
+            reached_limits: RefCell::default(),
             backends: Backends::default(),
         });
         for name in &flags.members {
@@ -198,6 +201,13 @@ impl Agents {
     pub(crate) fn announce_definition(&self, database: &str) {
         if let Some(link) = self.link_to_leader() {
             link.definitions.add(database.to_owned());
+        }
+    }
+
+    /// Asks the other proxies for the places of their idle connections.
+    pub(crate) fn announce_limit(&self, target: &Target, limit: ConnectionLimit) {
+        if let Some(link) = self.link_to(target) {
+            link.reached_limits.borrow_mut().insert(limit);
         }
     }
 

@@ -20,6 +20,7 @@ use crate::agents::{Activity, Route, Target};
 use crate::metrics::GaugeGuard;
 use crate::process::Proxy;
 use crate::relay::{Relay, Source};
+use crate::server::lines::Waiter;
 use crate::server::{Backoff, Credentials, LoggedIn, LoginError};
 use crate::sessions::DatabaseKey;
 use crate::{cancel, stream};
@@ -83,7 +84,12 @@ async fn receive(
     proxy.metrics.count_login(refusal.result());
     if matches!(
         refusal,
-        Refusal::ByAgent { .. } | Refusal::ByServer(_) | Refusal::NoPrimary(_) | Refusal::NoReader(_)
+        Refusal::ByAgent { .. }
+            | Refusal::ByServer(_)
+            | Refusal::NoPrimary(_)
+            | Refusal::NoReader(_)
+            | Refusal::AgentBusy(_)
+            | Refusal::NoConnection(_)
     ) {
         tracing::info!(client = %address, result = refusal.result(), "refused a login");
     } else {
@@ -146,14 +152,15 @@ async fn log_in(
     let deadline = Instant::now() + proxy.flags.hold_timeout;
     let mut hold = Hold { proxy, deadline, backoff: Backoff::default(), obstacle: None };
     let Authenticated { keys, access, facts, password, accepted } =
-        authentication::authenticate(&mut hold, connection, &startup).await?;
+        authentication::authenticate(&mut hold, connection, &startup, slot).await?;
     if !proxy.admits_clients.get() {
         return Err(Refusal::Terminating);
     }
     let slot = proxy.limits.admit(slot).ok_or(full)?;
     connection.send(&accepted).await?;
     startup.add_keepalives();
-    let credentials = Credentials { route: connection.route, startup, keys, access };
+    let credentials =
+        Credentials { route: connection.route, startup, keys, access, is_privileged: facts.is_privileged };
     let mut target = hold.open_target(credentials.route).await?;
     // A login trigger must run for each client, and a reset would remove what it has set.
     let pools = proxy.pools.as_ref().filter(|_| !facts.has_login_trigger);
@@ -172,9 +179,8 @@ async fn log_in(
         if permit.is_some() {
             break pool.add(log_in_to_server(&mut hold, target, &credentials).await?);
         }
-        hold.obstacle = Some("all connections of the pool are in use".to_owned());
-        permit =
-            timeout_at(hold.deadline, pool.permit()).await.map_err(|_| hold.refusal(credentials.route))?;
+        let waited = timeout_at(hold.deadline, pool.permit()).await;
+        permit = waited.map_err(|_| hold.no_connection(&target, "all connections of the pool are in use"))?;
         if !proxy.agents.takes_logins(&target) {
             target = hold.open_target(credentials.route).await?;
         }
@@ -188,20 +194,47 @@ async fn log_in_to_server(
     mut target: Target,
     credentials: &Credentials,
 ) -> Result<LoggedIn, Refusal> {
-    let proxy = hold.proxy;
+    let (proxy, since, mut waiter) = (hold.proxy, Instant::now(), Waiter::default());
     loop {
-        match hold.attempt(&target, proxy.servers.log_in(&target, credentials)).await {
+        hold.attempt(&target, proxy.places.let_carried_sessions_pass(&target)).await;
+        let was_first = waiter.is_first(target.run);
+        let outcome = hold.attempt(&target, proxy.servers.log_in(&target, credentials, &mut waiter)).await;
+        match outcome {
             Some(Ok(server)) => return Ok(server),
-            // Other pools give up their idle connections.
-            Some(Err(error))
-                if proxy.servers.may_pass(&error, &target) || error.is_full() && proxy.pools.is_some() =>
-            {
+            // With pools, a place becomes free after any transaction.
+            Some(Err(LoginError::Full(full, _))) if proxy.pools.is_some() => {
+                if Instant::now() >= hold.deadline {
+                    return Err(
+                        hold.no_connection(&target, &format!("too many connections for {}", full.limit))
+                    );
+                }
+                // A reader whose turn has brought no place tries the next member.
+                if was_first || !proxy.agents.takes_logins(&target) {
+                    target = hold.open_target(credentials.route).await?;
+                }
+                if target.run == full.run {
+                    hold.attempt(&target, waiter.wait_for_place(proxy, &full, since)).await;
+                } else {
+                    waiter.leave_line();
+                }
+                continue;
+            }
+            Some(Err(LoginError::Full(full, None))) => {
+                return Err(Refusal::NoConnection(format!(
+                    "too many connections for {}, and older sessions wait for one",
+                    full.limit
+                )));
+            }
+            Some(Err(error)) if proxy.servers.may_pass(&error, &target) => {
                 hold.obstacle = Some(telemetry::report(&error));
             }
-            Some(Err(LoginError::Refused(error))) => return Err(Refusal::ByServer(error)),
+            Some(Err(LoginError::Refused(error) | LoginError::Full(_, Some(error)))) => {
+                return Err(Refusal::ByServer(error));
+            }
             Some(Err(error)) => return Err(Refusal::Unsupported("28000", error.to_string())),
             None => hold.obstacle = Some("PostgreSQL did not answer".to_owned()),
         }
+        waiter.leave_line();
         hold.pause(credentials.route).await?;
         target = hold.open_target(credentials.route).await?;
     }
@@ -258,11 +291,41 @@ impl Hold<'_> {
         }
     }
 
+    /// For a login that has waited in vain for a connection to `target`.
+    fn no_connection(&mut self, target: &Target, cause: &str) -> Refusal {
+        if self.proxy.agents.is_unchanged(target) {
+            Refusal::NoConnection(format!(
+                "no server connection became free within the proxy's holdTimeout: {cause}"
+            ))
+        } else {
+            self.refusal(target.route)
+        }
+    }
+
+    /// For a login that the leader's agent has not checked. An agent that says it serves is busy, not missing.
+    fn unchecked(&self) -> Refusal {
+        let Proxy { agents, limits, .. } = self.proxy;
+        if !agents.has_been_open_for(Duration::ZERO) {
+            Refusal::NoPrimary(None)
+        } else if agents.link_to_leader().is_none() {
+            Refusal::NoPrimary(Some("the leader's agent does not answer".to_owned()))
+        } else {
+            Refusal::AgentBusy(format!(
+                "the primary's agent did not check the login in time; logins that wait for it in this proxy: {}",
+                limits.queue.length()
+            ))
+        }
+    }
+
+    fn attempt_deadline(&self) -> Instant {
+        self.deadline.max(Instant::now() + MIN_ATTEMPT)
+    }
+
     /// `None` if `work` takes too long, or `target` is replaced meanwhile.
     async fn attempt<T>(&self, target: &Target, work: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            done = timeout_at(self.deadline.max(Instant::now() + MIN_ATTEMPT), work) => done.ok(),
+            done = timeout_at(self.attempt_deadline(), work) => done.ok(),
             () = self.proxy.agents.wait_for_withdrawal(target) => None,
         }
     }

@@ -93,7 +93,7 @@ pub struct Flags {
     #[arg(long = "login-timeout-ms", env = "MATRIARCH_LOGIN_TIMEOUT_MS", value_name = "MS")]
     #[arg(default_value = "60000", value_parser = milliseconds)]
     pub login_timeout: Duration,
-    /// How many logins may be unfinished at once. One more replaces the oldest.
+    /// How many logins may be unfinished at once. One more replaces the oldest. As many again may wait for the agent.
     #[arg(long, env = "MATRIARCH_MAX_LOGINS", default_value_t = 1024)]
     pub max_logins: usize,
 }

@@ -19,10 +19,13 @@ mod certificates;
 mod client;
 mod disposable_tables;
 mod drain;
+#[cfg(test)]
+mod fixtures;
 mod flags;
 mod http;
 mod limits;
 mod metrics;
+mod places;
 mod pools;
 mod process;
 mod reasons;

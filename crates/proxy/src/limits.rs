@@ -1,11 +1,14 @@
 //! Limits the numbers of sessions and of unfinished logins, so that the proxy never runs out of files.
 
+mod queue;
+
 use listener::{ConnectionLimit, ConnectionSlot};
 use prometheus_client::metrics::gauge::Gauge;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::Flags;
 use crate::metrics::{GaugeGuard, Metrics};
+use queue::LoginQueue;
 
 /// Files for the listeners, the subscriptions and HTTP.
 const RESERVED_FILES: usize = 128;
@@ -13,6 +16,7 @@ const RESERVED_FILES: usize = 128;
 pub(crate) struct Limits {
     /// Anybody can open a connection, so the oldest one makes room for a new one.
     logins: ConnectionLimit,
+    pub(crate) queue: LoginQueue,
     /// Connections that have proved their password. Nothing evicts them.
     admitted: ConnectionLimit,
     sessions: Gauge,
@@ -37,8 +41,10 @@ impl Limits {
             );
         }
         metrics.max_sessions.set(i64::try_from(sessions).unwrap_or(i64::MAX));
+        let unfinished = ConnectionLimit::new(logins);
         Self {
-            logins: ConnectionLimit::new(logins),
+            queue: LoginQueue::new(logins, unfinished.clone(), metrics.waiting_logins.clone()),
+            logins: unfinished,
             admitted: ConnectionLimit::new(usize::MAX),
             sessions: metrics.sessions.clone(),
             max_sessions: sessions,
@@ -66,12 +72,13 @@ impl Limits {
     }
 }
 
-/// A session has two files. So has a login that turns out to be a cancel request. With pools, this leaves a server
-/// connection for every other session.
+/// A session has two files. So has a login that turns out to be a cancel request, and a queued one has one. With
+/// pools, this leaves a server connection for every other session.
 fn fit(files: usize, logins: usize, sessions: usize, has_pools: bool) -> (usize, usize) {
     let pairs = files.saturating_sub(RESERVED_FILES) / 2;
     let logins = logins.min(pairs / 4);
-    (logins, sessions.min(if has_pools { (pairs - logins) / 3 * 4 } else { pairs - logins }))
+    let free = pairs - logins - logins.div_ceil(2);
+    (logins, sessions.min(if has_pools { free / 3 * 4 } else { free }))
 }
 
 #[cfg(test)]
@@ -79,8 +86,8 @@ mod tests {
     #[test]
     fn few_files_lower_both_limits() {
         assert_eq!(super::fit(1 << 20, 1024, 10_000, false), (1024, 10_000));
-        assert_eq!(super::fit(1024, 1024, 10_000, false), (112, 336));
-        assert_eq!(super::fit(1024, 1024, 10_000, true), (112, 448));
+        assert_eq!(super::fit(1024, 1024, 10_000, false), (112, 280));
+        assert_eq!(super::fit(1024, 1024, 10_000, true), (112, 372));
         assert_eq!(super::fit(64, 1024, 10_000, false), (0, 0));
     }
 }

@@ -30,6 +30,7 @@ impl Drop for GaugeGuard {
 pub(crate) struct Metrics {
     pub(crate) sessions: Gauge,
     pub(crate) max_sessions: Gauge,
+    pub(crate) waiting_logins: Gauge,
     pub(crate) pool_used: Gauge,
     pub(crate) pool_idle: Gauge,
     pub(crate) pool_waiting: Gauge,
@@ -60,6 +61,7 @@ impl Metrics {
         let metrics = Self {
             sessions: all.gauge("sessions", "clients that have logged in and are connected"),
             max_sessions: all.gauge("max_sessions", "the number of sessions at which logins are refused"),
+            waiting_logins: all.gauge("waiting_logins", "logins that wait for the primary's agent"),
             pool_used: all.gauge("pool_used_connections", "connections of pools that sessions have"),
             pool_idle: all.gauge("pool_idle_connections", "connections of pools that are free"),
             pool_waiting: all.gauge("pool_waiting_sessions", "sessions that wait for a connection of a pool"),

@@ -6,29 +6,31 @@
 //! trade its permit for one of a second kind.
 
 mod password;
+mod sharing;
 mod sweep;
 
 use std::cell::{Cell, RefCell, RefMut};
 use std::collections::{HashMap, VecDeque};
-use std::pin::{Pin, pin};
+use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use prometheus_client::metrics::gauge::Gauge;
 use session::{Login, RunId, Wish};
-use tokio::io::{AsyncRead as _, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot, watch};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, timeout};
+use wire::proxy::ConnectionLimit;
 
 use crate::Flags;
 use crate::agents::Route;
 use crate::metrics::{GaugeGuard, Metrics};
 use crate::process::Proxy;
-use crate::server::{Connection, ConnectionLimit, Credentials, LoggedIn};
+use crate::server::lines::Waiter;
+use crate::server::{Connection, Credentials, LoggedIn, LoginError};
 pub(crate) use password::PasswordCheck;
+use sharing::Attended;
 pub(crate) use sweep::keep_sweeping;
 
 /// How long a pool makes do with the connections that it has, after the server has refused another.
@@ -79,6 +81,10 @@ struct Claim {
     sender: oneshot::Sender<Result<LoggedIn, String>>,
     /// See [`session::Session::needs_new_connection`]. Such a session has had its turn already, so it goes first.
     needs_new: bool,
+    /// When it began to wait for its permit.
+    since: Instant,
+    /// See [`Attended`].
+    presence: watch::Sender<()>,
 }
 
 impl Pools {
@@ -103,7 +109,7 @@ impl Pools {
             rights: Cell::new((rights, Instant::now())),
             password,
             refused_at: Cell::new(None),
-            limits: ConnectionLimit::all_of(&credentials.startup),
+            limits: credentials.limits(),
             connections: RefCell::default(),
             waiting: self.waiting.clone(),
             idle: RefCell::default(),
@@ -150,10 +156,13 @@ impl Pool {
         wish: Wish,
         needs_new: bool,
     ) -> Result<LoggedIn, String> {
+        let since = Instant::now();
         let permit = self.permit().await;
         let _waiting = GaugeGuard::new(&self.waiting);
         let line_up = async |needs_new| {
-            self.line_up(&proxy, run, &credentials, needs_new).await.map_err(|ended| ended.to_string())?
+            self.line_up(&proxy, run, &credentials, since, needs_new)
+                .await
+                .map_err(|ended| ended.to_string())?
         };
         let mut server = match self.take_idle(run, &wish) {
             Some(server) => server,
@@ -168,12 +177,17 @@ impl Pool {
         Ok(server)
     }
 
-    pub(crate) fn release(&self, mut connection: Connection, login: Login, now: Instant) {
-        let _permit = connection.permit.take();
+    pub(crate) fn release(
+        self: &Rc<Self>,
+        proxy: &Rc<Proxy>,
+        connection: Connection,
+        login: Login,
+        now: Instant,
+    ) {
         let retires = self.is_old(&connection, now) && self.password.allow_close(now);
         if self.has_current_rights(&connection) && !retires {
             self.update_greeting(&login);
-            self.hand_out(login.run, Ok(LoggedIn { connection, login, notices: Vec::new() }), now);
+            self.pass_on(proxy, LoggedIn { connection, login, notices: Vec::new() }, now);
         }
     }
 
@@ -213,12 +227,15 @@ impl Pool {
         proxy: &Rc<Proxy>,
         run: RunId,
         credentials: &Rc<Credentials>,
+        since: Instant,
         needs_new: bool,
     ) -> oneshot::Receiver<Result<LoggedIn, String>> {
         let (sender, receiver) = oneshot::channel();
         let mut shortage = self.shortage(run);
         let place = if needs_new { 0 } else { shortage.sessions.len() };
-        shortage.sessions.insert(place, Claim { sender, needs_new });
+        shortage
+            .sessions
+            .insert(place, Claim { sender, needs_new, since, presence: watch::Sender::default() });
         if shortage.logins < shortage.sessions.len() {
             shortage.logins += 1;
             spawn_local(Rc::clone(self).log_in(Rc::clone(proxy), run, Rc::clone(credentials)));
@@ -227,14 +244,15 @@ impl Pool {
     }
 
     async fn log_in(self: Rc<Self>, proxy: Rc<Proxy>, run: RunId, credentials: Rc<Credentials>) {
-        let mut login = pin!(self.open_connection(&proxy, run, &credentials));
+        let attended = Attended::default();
+        let mut login = pin!(self.open_connection(&proxy, run, &credentials, &attended));
         loop {
             if let Ok(outcome) = timeout(LOOK_INTERVAL, &mut login).await {
                 self.hand_out(run, outcome, Instant::now());
                 break;
             }
             let shortage = self.shortage(run);
-            if shortage.logins > shortage.sessions.len() {
+            if shortage.logins > shortage.sessions.len() && attended.get().is_none() {
                 break;
             }
         }
@@ -248,18 +266,25 @@ impl Pool {
         proxy: &Proxy,
         run: RunId,
         credentials: &Credentials,
+        attended: &Attended,
     ) -> Result<LoggedIn, String> {
         let can_wait = || {
             self.connections_to(run) > 0 && !self.shortage(run).sessions.iter().any(|claim| claim.needs_new)
         };
+        let mut waiter = Waiter::default();
         loop {
             while self.refused_at.get().is_some_and(|at| at.elapsed() < PAUSE_AFTER_REFUSAL) && can_wait() {
+                waiter.leave_line();
                 sleep(LOOK_INTERVAL).await;
             }
-            match proxy.servers.attach(run, credentials).await {
+            let outcome = proxy.servers.attach(run, credentials, &mut waiter).await;
+            match outcome {
+                Err(LoginError::Full(full, _)) => {
+                    self.wait_for_place(proxy, run, &full, &mut waiter, attended).await;
+                }
                 Ok(server) if !self.take_in(&server) => {}
                 Err(_) if can_wait() => self.refused_at.set(Some(Instant::now())),
-                outcome => return outcome,
+                outcome => return outcome.map_err(|error| error.to_string()),
             }
         }
     }
@@ -303,16 +328,9 @@ impl Pool {
             let (index, _) =
                 on_run().find(|(_, login)| login.residue.suits(wish)).or_else(|| on_run().next())?;
             let (_, mut server) = idle.remove(index);
-            if is_usable(&mut server) {
+            if server.is_usable() {
                 return Some(server);
             }
         }
     }
-}
-
-/// A server sends an idle connection nothing but its last error.
-fn is_usable(server: &mut LoggedIn) -> bool {
-    let (mut byte, mut context) = ([0], Context::from_waker(Waker::noop()));
-    let stream = Pin::new(&mut server.connection.stream);
-    stream.poll_read(&mut context, &mut ReadBuf::new(&mut byte)).is_pending()
 }

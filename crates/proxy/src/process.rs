@@ -18,6 +18,7 @@ use crate::certificates::Certificates;
 use crate::drain::drain;
 use crate::limits::Limits;
 use crate::metrics::Metrics;
+use crate::places::Places;
 use crate::pools::{self, Pools};
 use crate::reasons::Reasons;
 use crate::server::Servers;
@@ -35,6 +36,7 @@ pub(crate) struct Proxy {
     pub(crate) servers: Servers,
     /// Only in transaction mode.
     pub(crate) pools: Option<Pools>,
+    pub(crate) places: Places,
     pub(crate) sessions: Sessions,
     pub(crate) buffers: Buffers,
     pub(crate) reasons: Reasons,
@@ -73,6 +75,7 @@ pub(crate) async fn run(flags: Flags) -> anyhow::Result<()> {
         limits: Limits::new(&flags, &metrics),
         servers: Servers::new(Rc::clone(&agents), Rc::clone(&certificates), metrics.clone()),
         pools: flags.pool_size.map(|size| Pools::new(size.into(), &flags, &metrics)),
+        places: Places::new(),
         access: AccessTable::default(),
         sessions: Sessions::new(flags.disposable_tables.clone()),
         buffers: Buffers::default(),

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, ready};
 
 use session::verdict::{Ticket, Verdict};
-use session::{Action, Config, Input, Login, Obstacle, Output, Primary, Rules, RunId, Session};
+use session::{Action, Config, Input, Login, Obstacle, Output, Phase, Primary, Rules, RunId, Session};
 use tokio::io::{AsyncRead as _, AsyncWrite as _, ReadBuf};
 use tokio::sync::oneshot;
 use tokio::task::{JoinHandle, spawn_local, yield_now};
@@ -19,10 +19,12 @@ use wire::proxy::Run;
 
 use crate::agents::{Activity, Route};
 use crate::cancel;
+use crate::places::Place;
 use crate::pools::Pool;
 use crate::process::Proxy;
 use crate::reasons::Counted;
-use crate::server::{self, Credentials, LoggedIn};
+use crate::server::lines::Waiter;
+use crate::server::{self, Credentials, LoggedIn, LoginError};
 use crate::sessions::{Mailbox, Notice};
 use crate::stream::{self, Stream};
 
@@ -62,6 +64,8 @@ pub(crate) struct Relay {
     /// The run of the last server connection.
     run: Option<Run>,
     pool: Option<Rc<Pool>>,
+    /// Only for a session that has a connection of its own to the primary.
+    place: Option<Place>,
     /// A cancel request may still hit the server connection, so no other session may get it.
     was_cancelled: bool,
     /// The last one that the session was told.
@@ -100,6 +104,8 @@ impl Relay {
             resolve_commits: proxy.flags.resolve_commits && credentials.route == Route::Write,
             rules: Rules::default(),
         };
+        let place =
+            (pool.is_none() && credentials.route == Route::Write).then(|| proxy.places.hold(login.run));
         mailbox.post(Notice::Wake);
         Self {
             proxy,
@@ -110,6 +116,7 @@ impl Relay {
             client,
             run,
             pool,
+            place,
             was_cancelled: false,
             server,
             primary,
@@ -129,6 +136,7 @@ impl Relay {
             yield_now().await;
         }
         self.set_busy(false);
+        self.place = None;
         self.proxy.reasons.end_session(&mut self.counted, &self.credentials.startup, self.session.ending());
         self.proxy.sessions.remove(&self.mailbox);
         let Self { client, server, output, proxy, credentials, primary, pool, .. } = *self;
@@ -161,6 +169,7 @@ impl Relay {
         let is_waiting = (0..ROUNDS_PER_TURN).any(|_| self.is_closed || !self.poll_round(context));
         self.set_busy(!self.session.is_quiet());
         self.show_state();
+        self.keep_place();
         self.proxy.buffers.reclaim(&mut self.output.to_server);
         self.proxy.buffers.reclaim(&mut self.output.to_client);
         match (self.is_closed, is_waiting) {
@@ -182,6 +191,15 @@ impl Relay {
         let risk = self.session.failover_obstacle();
         self.proxy.reasons.update(&mut self.counted, &self.credentials.startup, pin, risk.as_ref());
         self.mailbox.may_hold_locks.set(self.session.may_hold_locks());
+    }
+
+    fn keep_place(&mut self) {
+        if let Some(place) = &mut self.place
+            && self.primary.phase == Phase::Open
+            && !self.is_closed
+        {
+            place.follow(&self.proxy, &self.credentials, self.primary.run);
+        }
     }
 
     /// Tells the session which run it must follow. Returns whether that was news.
@@ -342,11 +360,18 @@ impl Relay {
     }
 
     fn attach(&mut self, run: RunId) {
+        self.keep_place();
+        let reservation = self.place.as_mut().and_then(Place::take_reservation);
         let (proxy, credentials) = (Rc::clone(&self.proxy), Rc::clone(&self.credentials));
         self.server = Server::Attaching(match self.pool.clone() {
             None => Box::pin(async move {
                 credentials.access.ensure_admitted(&proxy.agents).await?;
-                proxy.servers.attach(run, &credentials).await
+                if let Some(reservation) = reservation
+                    && let Some(server) = reservation.claim().await
+                {
+                    return Ok(server);
+                }
+                attach_without_pool(&proxy, run, &credentials).await
             }),
             Some(pool) => {
                 let (wish, needs_new) = (self.session.wish(), self.session.needs_new_connection());
@@ -365,7 +390,7 @@ impl Relay {
             (std::mem::replace(&mut self.server, Server::None), self.output.released.take(), &self.pool)
             && is_reusable
         {
-            pool.release(connection, login, self.now);
+            pool.release(&self.proxy, connection, login, self.now);
         }
         self.output.to_server.clear();
     }
@@ -408,6 +433,22 @@ impl Relay {
                 }
             }
         }
+    }
+}
+
+/// A place can become free while the request is held. The error is the reason for the client.
+async fn attach_without_pool(
+    proxy: &Proxy,
+    run: RunId,
+    credentials: &Credentials,
+) -> Result<LoggedIn, String> {
+    let (mut waiter, since) = (Waiter::default(), Instant::now());
+    loop {
+        let outcome = proxy.servers.attach(run, credentials, &mut waiter).await;
+        let Err(LoginError::Full(full, _)) = outcome else {
+            return outcome.map_err(|error| error.to_string());
+        };
+        waiter.wait_for_place(proxy, &full, since).await;
     }
 }
 

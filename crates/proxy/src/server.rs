@@ -1,30 +1,34 @@
 //! The proxy's logins to PostgreSQL on behalf of its clients.
 
+pub(crate) mod lines;
 mod login;
 pub(crate) mod scram;
 
 use std::cell::RefCell;
-use std::collections::HashSet;
 use std::io;
 use std::net::SocketAddr;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
+use rustix::io::Errno;
 use rustls_pki_types::ServerName;
 use session::message::error_field;
 use session::startup::{CancelKey, Startup};
-use session::tags::field;
+use session::tags::{field, frontend};
 use session::{Login, RunId};
+use tokio::io::{AsyncRead as _, ReadBuf};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, timeout};
-use wire::proxy::Run;
+use wire::proxy::{ConnectionLimit, Run};
 
 use crate::access::ClientAccess;
 use crate::agents::{Agents, Route, Target};
 use crate::certificates::Certificates;
 use crate::metrics::Metrics;
-use crate::stream::Stream;
+use crate::stream::{self, Stream};
+use lines::{Full, Lines, Waiter};
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -33,6 +37,9 @@ const ATTACHING_AT_ONCE: usize = 16;
 /// After this time, a slow login lets another one begin, so that a few cannot hold up all sessions.
 const ATTACH_TURN: Duration = Duration::from_millis(500);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
+/// After this time, a slow login loses its turn as the first of a line, so that it cannot hold up the others.
+const LINE_TURN: Duration = Duration::from_secs(2);
+const TERMINATE: [u8; 5] = [frontend::TERMINATE, 0, 0, 0, 4];
 /// The agent announces an open run when it has signalled PostgreSQL, which then needs a moment to reload.
 const RELOAD_TIME: Duration = Duration::from_secs(1);
 
@@ -41,6 +48,20 @@ pub(crate) struct Credentials {
     pub(crate) startup: Startup,
     pub(crate) keys: scram::Keys,
     pub(crate) access: Rc<ClientAccess>,
+    /// See [`wire::proxy::LoginFacts::is_privileged`].
+    pub(crate) is_privileged: bool,
+}
+
+impl Credentials {
+    /// The limits toward which its connections count.
+    pub(crate) fn limits(&self) -> [ConnectionLimit; 3] {
+        let Startup { user, database, .. } = &self.startup;
+        [
+            ConnectionLimit::Server,
+            ConnectionLimit::Role(user.clone()),
+            ConnectionLimit::Database(database.clone()),
+        ]
+    }
 }
 
 pub(crate) struct Connection {
@@ -64,6 +85,15 @@ pub(crate) struct LoggedIn {
     pub(crate) notices: Vec<u8>,
 }
 
+impl LoggedIn {
+    /// A server sends an idle connection nothing but its last error.
+    pub(crate) fn is_usable(&mut self) -> bool {
+        let (mut byte, mut context) = ([0], Context::from_waker(Waker::noop()));
+        let stream = Pin::new(&mut self.connection.stream);
+        stream.poll_read(&mut context, &mut ReadBuf::new(&mut byte)).is_pending()
+    }
+}
+
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LoginError {
     #[error("the connection to PostgreSQL failed")]
@@ -71,6 +101,9 @@ pub(crate) enum LoginError {
     /// With the body of the `ErrorResponse`.
     #[error("{}", String::from_utf8_lossy(error_field(.0, field::MESSAGE).unwrap_or_default()))]
     Refused(Vec<u8>),
+    /// With the body of the `ErrorResponse`, if the server was asked.
+    #[error("too many connections for {}", .0.limit)]
+    Full(Box<Full>, Option<Vec<u8>>),
     #[error(
         "pg_hba.conf demands another method than scram-sha-256 or trust for the proxy's address; \
          change it, or connect to the Service pgwrite"
@@ -84,43 +117,33 @@ pub(crate) enum LoginError {
     OtherRun,
 }
 
-/// A limit on the number of connections. PostgreSQL reports all three with the same SQLSTATE.
-#[derive(PartialEq, Eq, Hash)]
-pub(crate) enum ConnectionLimit {
-    Server,
-    Role(String),
-    Database(String),
-}
-
-impl ConnectionLimit {
-    pub(crate) fn all_of(startup: &Startup) -> [Self; 3] {
-        [Self::Server, Self::Role(startup.user.clone()), Self::Database(startup.database.clone())]
-    }
-}
-
 impl LoginError {
     fn sqlstate(&self) -> Option<&[u8]> {
         if let Self::Refused(body) = self { error_field(body, field::SQLSTATE) } else { None }
     }
 
-    pub(crate) fn is_full(&self) -> bool {
-        self.sqlstate() == Some(b"53300")
-    }
-
     fn reached_limit(&self, startup: &Startup) -> Option<ConnectionLimit> {
-        let Self::Refused(body) = self else { return None };
-        self.is_full().then(|| match error_field(body, field::ROUTINE) {
-            Some(b"InitializeSessionUserId") => ConnectionLimit::Role(startup.user.clone()),
-            Some(b"CheckMyDatabase") => ConnectionLimit::Database(startup.database.clone()),
-            _ => ConnectionLimit::Server,
-        })
+        match self {
+            // The proxy has no file left. Closing any idle connection helps, as it does for `max_connections`.
+            Self::Io(error) if Errno::from_io_error(error) == Some(Errno::MFILE) => {
+                Some(ConnectionLimit::Server)
+            }
+            Self::Refused(body) if self.sqlstate() == Some(b"53300") => {
+                Some(match error_field(body, field::ROUTINE) {
+                    Some(b"InitializeSessionUserId") => ConnectionLimit::Role(startup.user.clone()),
+                    Some(b"CheckMyDatabase") => ConnectionLimit::Database(startup.database.clone()),
+                    _ => ConnectionLimit::Server,
+                })
+            }
+            _ => None,
+        }
     }
 
     /// Whether another attempt can succeed without anybody's correction.
     fn may_pass(&self, has_just_changed: bool) -> bool {
         match self {
             Self::Io(_) | Self::OtherRun | Self::Protocol => true,
-            Self::Method | Self::Unproved => false,
+            Self::Method | Self::Unproved | Self::Full(..) => false,
             Self::Refused(_) => match self.sqlstate() {
                 // The server is starting, stopping or has crashed, and an event will follow.
                 Some(b"57P01" | b"57P02" | b"57P03") => true,
@@ -136,8 +159,7 @@ pub(crate) struct Servers {
     certificates: Rc<Certificates>,
     metrics: Metrics,
     attaching: Semaphore,
-    /// The limits that have refused a login since the pools were last swept.
-    pub(crate) reached_limits: RefCell<HashSet<ConnectionLimit>>,
+    pub(crate) lines: Lines,
     last_logged: RefCell<(Option<RunId>, String)>,
 }
 
@@ -149,31 +171,58 @@ impl Servers {
             certificates,
             metrics,
             attaching,
-            reached_limits: RefCell::default(),
+            lines: Lines::default(),
             last_logged: RefCell::default(),
         }
     }
 
-    /// Makes one attempt. The caller has to apply a timeout.
+    /// Makes one attempt, unless other logins wait for a place. The caller has to apply a timeout.
     pub(crate) async fn log_in(
         &self,
         target: &Target,
         credentials: &Credentials,
+        waiter: &mut Waiter,
     ) -> Result<LoggedIn, LoginError> {
-        let outcome = login::log_in(target, credentials, &self.certificates.current().to_postgres).await;
-        if let Err(error) = &outcome {
-            self.metrics.server_login_failures.inc();
-            self.reached_limits.borrow_mut().extend(error.reached_limit(&credentials.startup));
-            // The server's text can quote the client's parameters, and is in the server's own log.
-            let error = error
-                .sqlstate()
-                .map_or_else(|| telemetry::report(error), |code| code.escape_ascii().to_string());
-            let failure = (Some(target.id), error);
-            if self.last_logged.replace(failure.clone()) != failure {
-                tracing::warn!(server = %target.server, error = failure.1, "cannot log in to PostgreSQL");
-            }
+        if !waiter.is_first(target.run)
+            && !credentials.is_privileged
+            && let Some(full) = self.lines.find_reached(target.run, &credentials.limits())
+        {
+            return Err(LoginError::Full(Box::new(full), None));
+        }
+        if let Some(replaced) = waiter.replaced.take() {
+            // PostgreSQL closes its side when the place is free.
+            Box::pin(stream::close(replaced, &TERMINATE)).await;
+        }
+        let certificates = self.certificates.current();
+        let mut attempt = pin!(login::log_in(target, credentials, &certificates.to_postgres));
+        let outcome = if let Ok(outcome) = timeout(LINE_TURN, &mut attempt).await {
+            outcome
+        } else {
+            waiter.leave_line();
+            attempt.await
+        };
+        let outcome = outcome.map_err(|error| self.note_failure(target, &credentials.startup, error));
+        if !matches!(outcome, Err(LoginError::Full(..))) {
+            waiter.leave_line();
         }
         outcome.inspect(|server| self.agents.backends.add(target.agent, &server.connection.pid))
+    }
+
+    /// Counts and logs `error`, and turns it into [`LoginError::Full`] if a limit is its cause.
+    fn note_failure(&self, target: &Target, startup: &Startup, error: LoginError) -> LoginError {
+        self.metrics.server_login_failures.inc();
+        // The server's text can quote the client's parameters, and is in the server's own log.
+        let text = error
+            .sqlstate()
+            .map_or_else(|| telemetry::report(&error), |code| code.escape_ascii().to_string());
+        let failure = (Some(target.id), text);
+        if self.last_logged.replace(failure.clone()) != failure {
+            tracing::warn!(server = %target.server, error = failure.1, "cannot log in to PostgreSQL");
+        }
+        let Some(limit) = error.reached_limit(startup) else { return error };
+        self.agents.announce_limit(target, limit.clone());
+        let body = if let LoginError::Refused(body) = error { Some(body) } else { None };
+        LoginError::Full(Box::new(Full { run: target.run, limit, at: Instant::now() }), body)
     }
 
     /// Whether `error`, which an attempt with `target` has just had, is worth another attempt.
@@ -181,8 +230,14 @@ impl Servers {
         error.may_pass(target.since.elapsed() < RELOAD_TIME || !self.agents.is_unchanged(target))
     }
 
-    /// Logs a session in to `run`, and tries again while that can help. The error is the reason for the client.
-    pub(crate) async fn attach(&self, run: RunId, credentials: &Credentials) -> Result<LoggedIn, String> {
+    /// Logs a session in to `run`, and tries again while that can help. After [`LoginError::Full`], the caller can
+    /// wait for a place.
+    pub(crate) async fn attach(
+        &self,
+        run: RunId,
+        credentials: &Credentials,
+        waiter: &mut Waiter,
+    ) -> Result<LoggedIn, LoginError> {
         let mut backoff = Backoff::default();
         loop {
             let target = self
@@ -193,15 +248,12 @@ impl Servers {
             if !self.agents.is_unchanged(&target) {
                 continue;
             }
-            let mut attempt = pin!(timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials)));
+            let mut attempt = pin!(timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials, waiter)));
             let early = timeout(ATTACH_TURN, &mut attempt).await;
             drop(turn);
             match if let Ok(outcome) = early { outcome } else { attempt.await } {
                 Ok(Ok(server)) => return Ok(server),
-                // A connection slot can become free while the request is held.
-                Ok(Err(error)) if !self.may_pass(&error, &target) && !error.is_full() => {
-                    return Err(error.to_string());
-                }
+                Ok(Err(error)) if !self.may_pass(&error, &target) => return Err(error),
                 _ => backoff.pause(&self.agents).await,
             }
         }

@@ -28,6 +28,8 @@ pub enum FromAgent {
     Defined {
         database: String,
     },
+    /// Another proxy has sent [`FromProxy::LimitReached`].
+    LimitReached(ConnectionLimit),
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -45,6 +47,27 @@ pub enum FromProxy {
     /// The process ids of the proxy's connections to the receiver's PostgreSQL, whenever they have changed.
     /// The agent ends them if the proxy vanishes.
     Backends(Vec<i32>),
+    /// The receiver's PostgreSQL has refused a login. The other proxies are told, and close idle connections.
+    LimitReached(ConnectionLimit),
+}
+
+/// A limit on the number of connections. PostgreSQL reports all three with the same SQLSTATE.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum ConnectionLimit {
+    Server,
+    Role(String),
+    Database(String),
+}
+
+impl fmt::Display for ConnectionLimit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Server => f.write_str("the server"),
+            Self::Role(name) => write!(f, "role \"{name}\""),
+            Self::Database(name) => write!(f, "database \"{name}\""),
+        }
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -124,6 +147,8 @@ pub struct LoginFacts {
     /// A digest of the memberships, attributes, limits and defaults of the role and the database.
     pub rights: i64,
     pub has_login_trigger: bool,
+    /// The role may use reserved connections, so it can get in while others wait for a place.
+    pub is_privileged: bool,
 }
 
 /// One postmaster's time as primary, or as standby.

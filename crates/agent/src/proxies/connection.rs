@@ -12,7 +12,7 @@ use futures::StreamExt as _;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
-use wire::proxy::{FromAgent, FromProxy, Reply, Request, STATE_INTERVAL};
+use wire::proxy::{ConnectionLimit, FromAgent, FromProxy, Reply, Request, STATE_INTERVAL};
 
 use super::Proxies;
 use super::heard::ProxyKind;
@@ -46,7 +46,7 @@ pub(super) async fn serve(
     let (mut role, mut ticks) = (proxies.role.subscribe(), tokio::time::interval(STATE_INTERVAL));
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let (mut waiting, mut logins) = (JoinSet::new(), PendingLogins::default());
-    let mut definitions = queries.definitions.subscribe();
+    let (mut definitions, mut limits) = (queries.definitions.subscribe(), queries.reached_limits.subscribe());
     let event = || {
         let addresses = match kind {
             ProxyKind::Service => proxies.heard.borrow().addresses(),
@@ -65,6 +65,7 @@ pub(super) async fn serve(
                 event()
             }
             Ok((sender, database)) = definitions.recv() => (sender != number).then_some(FromAgent::Defined { database }),
+            Ok((sender, limit)) = limits.recv() => (sender != number).then_some(FromAgent::LimitReached(limit)),
             Some(answered) = waiting.join_next() => {
                 let (id, answer) = answered?;
                 let reply = match answer {
@@ -81,6 +82,11 @@ pub(super) async fn serve(
                     if database.len() <= MAX_NAME {
                         let _ = queries.definitions.send((number, database));
                     }
+                    None
+                }
+                Some(FromProxy::LimitReached(ConnectionLimit::Role(name) | ConnectionLimit::Database(name))) if name.len() > MAX_NAME => None,
+                Some(FromProxy::LimitReached(limit)) => {
+                    let _ = queries.reached_limits.send((number, limit));
                     None
                 }
                 Some(FromProxy::Backends(pids)) => {

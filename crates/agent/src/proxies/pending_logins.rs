@@ -55,7 +55,11 @@ impl PendingLogins {
                 hint: Some("Connect again.".to_owned()),
             };
         };
-        let facts = LoginFacts { rights: login.rights_digest, has_login_trigger: login.has_login_trigger };
+        let facts = LoginFacts {
+            rights: login.rights_digest,
+            has_login_trigger: login.has_login_trigger,
+            is_privileged: login.is_privileged,
+        };
         let admitted = ClientFinal::parse(client_final.as_bytes())
             .map_err(malformed)
             .and_then(|message| login.finish(message.without_proof, message.nonce, message.proof));

@@ -9,7 +9,7 @@ use postgres::Session;
 use postgres::catalog::roles::proxied_login::{Attempt, LoginError, Logins, Refusal};
 use postgres::server::{primary_start_time, standby_start_time};
 use tokio::sync::{Mutex, broadcast};
-use wire::proxy::{Reply, Request, Run};
+use wire::proxy::{ConnectionLimit, Reply, Request, Run};
 
 use super::Proxies;
 use super::pending_logins::BegunLogin;
@@ -18,13 +18,15 @@ use super::verdicts::Verdicts;
 use crate::configuration::cluster_config::ClusterConfigWatch;
 
 const SQL_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request waits for its turn, before the proxy is told to ask again.
+/// How long a request waits for the session, before the proxy is told to ask again.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(1);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest name of a role or database, in bytes.
 pub(super) const MAX_NAME: usize = 63;
 /// A proxy that lags by more finds the definitions with its next routine scan.
 const MAX_DEFINITIONS: usize = 256;
+/// A proxy that lags by more hears of a limit with the next refusal.
+const MAX_REACHED_LIMITS: usize = 64;
 
 pub(super) enum Answer {
     Reply(Reply),
@@ -38,7 +40,10 @@ pub(super) struct Queries {
     pub(super) verdicts: Arc<Verdicts>,
     /// The databases with new definitions, each with the number of the connection that has told of it.
     pub(super) definitions: broadcast::Sender<(u64, String)>,
-    /// Logins queue here first, so that a confirmation waits for one login at most.
+    /// The same for the limits on connections that have refused a proxy's login.
+    pub(super) reached_limits: broadcast::Sender<(u64, ConnectionLimit)>,
+    /// Logins queue here first, so that a confirmation waits for one login at most. This wait has no timeout,
+    /// because a login that is asked again would lose its place. Each one ahead of it has timeouts.
     login_turn: Mutex<()>,
     state: Mutex<QueryState>,
 }
@@ -61,6 +66,7 @@ impl Queries {
             cluster_config,
             refusals: RefusalLog::default(),
             definitions: broadcast::Sender::new(MAX_DEFINITIONS),
+            reached_limits: broadcast::Sender::new(MAX_REACHED_LIMITS),
             login_turn: Mutex::default(),
             state: Mutex::default(),
         }
@@ -85,11 +91,8 @@ impl Queries {
 
     async fn try_answer(&self, request: Request) -> Option<Answer> {
         let is_login = matches!(request, Request::BeginLogin { .. });
-        let turn = async {
-            let login_turn = if is_login { Some(self.login_turn.lock().await) } else { None };
-            (login_turn, self.state.lock().await)
-        };
-        let (_login_turn, mut state) = tokio::time::timeout(QUEUE_TIMEOUT, turn).await.ok()?;
+        let _login_turn = if is_login { Some(self.login_turn.lock().await) } else { None };
+        let mut state = tokio::time::timeout(QUEUE_TIMEOUT, self.state.lock()).await.ok()?;
         let is_for_standby = matches!(request, Request::ConfirmStandby(_));
         let open_run = || if is_for_standby { self.proxies.open_standby() } else { self.proxies.open_run() };
         let run = open_run()?;

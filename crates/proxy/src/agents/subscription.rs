@@ -1,7 +1,7 @@
 //! One connection to one member's agent, with its events, the proxy's state, and requests.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 use wire::frame;
-use wire::proxy::{FromAgent, FromProxy, ProxyState, Reply, Request, STATE_INTERVAL};
+use wire::proxy::{ConnectionLimit, FromAgent, FromProxy, ProxyState, Reply, Request, STATE_INTERVAL};
 use zeroize::Zeroize as _;
 
 use super::Agents;
@@ -40,6 +40,8 @@ pub(crate) struct Link {
     unsent: RefCell<BTreeMap<u64, Request>>,
     has_unsent: Notify,
     pub(super) definitions: Definitions,
+    /// They are sent with the next state.
+    pub(super) reached_limits: RefCell<HashSet<ConnectionLimit>>,
     unanswered: RefCell<BTreeMap<u64, oneshot::Sender<Reply>>>,
 }
 
@@ -100,6 +102,7 @@ async fn receive(
             }
             Ok(FromAgent::Event(event)) => agents.receive_event(member, link, event),
             Ok(FromAgent::Defined { database }) => agents.definitions.add(database),
+            Ok(FromAgent::LimitReached(limit)) => _ = agents.reached_limits.borrow_mut().insert(limit),
             Ok(FromAgent::Reply { id, reply }) => {
                 if let Some(sender) = link.unanswered.borrow_mut().remove(&id) {
                     let _ = sender.send(reply);
@@ -138,6 +141,9 @@ async fn send(
             let state =
                 ProxyState { quiet_for: agents.quiet_for(member), ..state.borrow_and_update().clone() };
             frames = frame::encode(&FromProxy::State(state))?;
+            for limit in link.reached_limits.take() {
+                frames.extend(frame::encode(&FromProxy::LimitReached(limit))?);
+            }
             let backends = agents.backends.of(member);
             if backends != reported {
                 reported.clone_from(&backends);

@@ -6,17 +6,19 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use listener::ConnectionSlot;
 use session::message;
 use session::scram::{Binding, ClientFinal, ClientFirst, InitialResponse, MECHANISM, MECHANISM_PLUS};
 use session::startup::Startup;
 use session::tags::backend;
-use tokio::time::timeout;
+use tokio::time::{timeout, timeout_at};
 use wire::proxy::{LoginFacts, Reply, Request};
 
 use super::{Connection, Hold, Refusal};
 use crate::access::{ClientAccess, ClientIdentity};
-use crate::agents::Route;
+use crate::agents::{Link, Route};
 use crate::pools::PasswordCheck;
+use crate::process::Proxy;
 use crate::server::scram::{END_POINT, Keys, OK, SASL, SASL_CONTINUE, SASL_FINAL};
 
 const FINISH_TIMEOUT: Duration = Duration::from_secs(5);
@@ -34,6 +36,7 @@ pub(super) async fn authenticate(
     hold: &mut Hold<'_>,
     connection: &mut Connection,
     startup: &Startup,
+    slot: &ConnectionSlot,
 ) -> Result<Authenticated, Refusal> {
     // `pg_isready` takes a request for a password as a sign of a running server.
     hold.open_target(Route::Write).await?;
@@ -62,22 +65,7 @@ pub(super) async fn authenticate(
         address: connection.address,
         tls: connection.has_tls(),
     });
-    let (link, login, server_first) = loop {
-        let target = hold.open_target(Route::Write).await?;
-        if let Some(link) = hold.proxy.agents.link_to(&target) {
-            let answer =
-                hold.attempt(&target, access.begin_login(&hold.proxy.agents, &link, first.bare)).await;
-            match answer.flatten() {
-                Some((login, Reply::Challenge { server_first })) => break (link, login, server_first),
-                Some((_, Reply::Refused { sqlstate, message, hint })) => {
-                    return Err(Refusal::ByAgent { sqlstate, message, hint });
-                }
-                _ => {}
-            }
-        }
-        hold.obstacle = Some("the leader's agent does not answer".to_owned());
-        hold.pause(Route::Write).await?;
-    };
+    let (link, login, server_first) = ask_for_challenge(hold, slot, &access, first.bare).await?;
     connection.send(&authentication(SASL_CONTINUE, &server_first)).await?;
 
     let last = connection.read_sasl_response().await?;
@@ -86,7 +74,7 @@ pub(super) async fn authenticate(
     }
     // A former leader can still check the proof, and its keys are good for the next one.
     let finish = Request::FinishLogin { login, client_final: String::from_utf8_lossy(&last).into_owned() };
-    match timeout(FINISH_TIMEOUT, link.ask(finish)).await.ok().flatten() {
+    match timeout(FINISH_TIMEOUT, link.ask(finish)).await.map_err(|_| hold.unchecked())? {
         Some((_, Reply::Admitted { server_final, mut client_key, mut server_key, facts })) => {
             let accepted = [authentication(SASL_FINAL, &server_final), authentication(OK, "")].concat();
             let keys = Keys::take(&mut client_key, &mut server_key);
@@ -97,6 +85,38 @@ pub(super) async fn authenticate(
             Err(Refusal::ByAgent { sqlstate, message, hint })
         }
         _ => Err(Refusal::LeaderLost),
+    }
+}
+
+/// Returns the connection to the agent, the login's id there, and the `server-first-message`. A login keeps its turn
+/// while it asks again, so that later ones do not pass it.
+async fn ask_for_challenge(
+    hold: &mut Hold<'_>,
+    slot: &ConnectionSlot,
+    access: &ClientAccess,
+    client_first_bare: &str,
+) -> Result<(Rc<Link>, u64, String), Refusal> {
+    let Proxy { agents, limits, .. } = hold.proxy;
+    let queued = limits.queue.join(slot).ok_or_else(|| {
+        let waiting = limits.queue.length();
+        Refusal::AgentBusy(format!(
+            "too many logins at once: {waiting} wait for the primary's agent in this proxy"
+        ))
+    })?;
+    let _turn = timeout_at(hold.attempt_deadline(), queued.turn()).await.map_err(|_| hold.unchecked())?;
+    loop {
+        let target = hold.open_target(Route::Write).await?;
+        if let Some(link) = agents.link_to(&target) {
+            let answer = hold.attempt(&target, access.begin_login(agents, &link, client_first_bare)).await;
+            match answer.flatten() {
+                Some((login, Reply::Challenge { server_first })) => return Ok((link, login, server_first)),
+                Some((_, Reply::Refused { sqlstate, message, hint })) => {
+                    return Err(Refusal::ByAgent { sqlstate, message, hint });
+                }
+                _ => {}
+            }
+        }
+        hold.pause(Route::Write).await.map_err(|_| hold.unchecked())?;
     }
 }
 

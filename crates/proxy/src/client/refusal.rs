@@ -17,6 +17,10 @@ pub(super) enum Refusal {
     TimedOut,
     Evicted,
     TooManyClients(usize),
+    /// With the text. The primary serves, but its agent does not keep up with the logins.
+    AgentBusy(String),
+    /// With the text. The pool or the server has no place.
+    NoConnection(String),
     Terminating,
     /// With the reason why the last attempt failed, if there was one.
     NoPrimary(Option<String>),
@@ -46,6 +50,8 @@ impl Refusal {
             Self::TimedOut => "timed_out",
             Self::Evicted => "evicted",
             Self::TooManyClients(_) => "too_many_clients",
+            Self::AgentBusy(_) => "agent_busy",
+            Self::NoConnection(_) => "no_connection",
             Self::Terminating => "terminating",
             Self::NoPrimary(_) | Self::LeaderLost => "no_primary",
             Self::NoReader(_) => "no_reader",
@@ -72,6 +78,20 @@ impl Refusal {
                 "53300",
                 &format!("sorry, too many clients already: this proxy serves at most {limit}"),
                 Some("Close sessions, or raise spec.proxy.replicas."),
+            ),
+            Self::AgentBusy(text) => fatal(
+                "53300",
+                text,
+                Some(
+                    "Keep connections open for longer, or give the members more CPU. If few logins wait, see the log of the primary's agent.",
+                ),
+            ),
+            Self::NoConnection(text) => fatal(
+                "53300",
+                text,
+                Some(
+                    "Look for long transactions and pinned sessions, or raise the limit: max_connections, CONNECTION LIMIT or spec.proxy.poolSize.",
+                ),
             ),
             Self::Terminating => fatal("57P03", "this proxy is shutting down", AGAIN),
             Self::NoPrimary(obstacle) => fatal(

@@ -7,7 +7,7 @@ use session::RunId;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
-use super::{Pool, is_usable};
+use super::Pool;
 use crate::process::Proxy;
 
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -19,7 +19,7 @@ pub(crate) async fn keep_sweeping(proxy: Rc<Proxy>) {
     loop {
         sleep(SWEEP_INTERVAL).await;
         // Without pools, this only keeps the names from piling up.
-        let reached = proxy.servers.reached_limits.take();
+        let reached = proxy.agents.reached_limits.take();
         let Some(pools) = &proxy.pools else { continue };
         let mut idle = 0;
         let mut used = 0;
@@ -53,10 +53,10 @@ impl Pool {
         let now = Instant::now();
         self.idle.borrow_mut().retain_mut(|(since, server)| {
             let is_due = since.elapsed() >= limit || self.is_old(&server.connection, now);
-            // Sessions with an old password can go on with one connection, and new logins need the room.
+            // Sessions with an old password can go on with one connection, and another proxy needs the room.
             let is_spare = is_at_limit && self.connections_to(server.login.run) > 1;
             let closes = is_due && (!has_clients || is_spare || self.password.allow_close(now));
-            !closes && is_current(server.login.run) && is_usable(server)
+            !closes && is_current(server.login.run) && server.is_usable()
         });
         self.connections.borrow_mut().retain(|(_, connection)| connection.strong_count() > 0);
         // Only a connection keeps a greeting up to date.

@@ -90,7 +90,7 @@ impl Subscriber {
                 match serde_json::from_slice(wire::frame::read(&mut reader, &mut buffer).await?)? {
                     FromAgent::Event(event) => to_events.send(event)?,
                     FromAgent::Reply { id, reply } => to_replies.send((id, reply))?,
-                    FromAgent::Defined { .. } => {}
+                    FromAgent::Defined { .. } | FromAgent::LimitReached(_) => {}
                 }
             }
         });

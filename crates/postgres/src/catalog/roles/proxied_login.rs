@@ -42,7 +42,8 @@ SELECT current_setting('hba_file'),
            ARRAY(SELECT m::text FROM pg_auth_members AS m JOIN groups ON member = groups.oid ORDER BY 1),
            ARRAY(SELECT s::text FROM pg_db_role_setting AS s
                   WHERE setdatabase IN (0, d.oid) AND setrole IN (0, a.oid) ORDER BY 1)), 0),
-       coalesce((to_jsonb(d) -> 'dathasloginevt')::bool, false)
+       coalesce((to_jsonb(d) -> 'dathasloginevt')::bool, false),
+       coalesce(a.rolsuper, false)
   FROM (VALUES (1)) AS one
   LEFT JOIN account AS a ON true
   LEFT JOIN pg_database AS d ON d.datname = convert_from($2, getdatabaseencoding())";
@@ -106,6 +107,8 @@ pub struct PendingLogin {
     /// It changes with everything that PostgreSQL reads of a role and a database only at a login.
     pub rights_digest: i64,
     pub has_login_trigger: bool,
+    /// The role may use connections that are reserved.
+    pub is_privileged: bool,
 }
 
 impl Logins {
@@ -157,7 +160,16 @@ impl Logins {
             (true, Some(true), true) => Ok(()),
         };
         let (rights_digest, has_login_trigger) = (column(WHAT, &row, 9)?, column(WHAT, &row, 10)?);
-        Ok(PendingLogin { user: user.to_owned(), exchange, rights, rights_digest, has_login_trigger })
+        let is_privileged = column::<bool>(WHAT, &row, 11)?
+            || groups.iter().any(|group| group == b"pg_use_reserved_connections");
+        Ok(PendingLogin {
+            user: user.to_owned(),
+            exchange,
+            rights,
+            rights_digest,
+            has_login_trigger,
+            is_privileged,
+        })
     }
 
     /// Reads `pg_hba.conf`. A server that finds an error in it keeps its former rules, which nothing shows.

@@ -207,7 +207,7 @@ fn altered(mut message: FromAgent, fault: Fault) -> FromAgent {
         FromAgent::Reply { reply: Reply::Admitted { server_key, .. }, .. } if fault == Fault::ServerKey => {
             server_key.0[0] ^= 1;
         }
-        FromAgent::Reply { .. } | FromAgent::Defined { .. } => {}
+        FromAgent::Reply { .. } | FromAgent::Defined { .. } | FromAgent::LimitReached(_) => {}
     }
     message
 }

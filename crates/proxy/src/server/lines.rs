@@ -1,0 +1,181 @@
+//! The logins that wait for a place on a server, in one line for each limit on connections that has been reached.
+//!
+//! The proxy counts no places, because other proxies and direct clients take them too. A line begins with a refusal,
+//! and ends with its last login. Only the first in a line asks the server again, or takes the place of a pool's
+//! connection.
+
+use std::cell::{Cell, RefCell};
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use tokio::time::{Instant, timeout_at};
+use wire::proxy::{ConnectionLimit, Run};
+
+use crate::process::Proxy;
+use crate::stream::Stream;
+
+/// After this time, a server that has refused a login is asked again.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
+/// A limit that was found reached.
+#[derive(Debug)]
+pub(crate) struct Full {
+    pub(crate) run: Run,
+    pub(crate) limit: ConnectionLimit,
+    pub(crate) at: Instant,
+}
+
+#[derive(Default)]
+pub(crate) struct Lines(RefCell<Vec<Weak<Line>>>);
+
+pub(crate) struct Line {
+    run: Run,
+    limit: ConnectionLimit,
+    refused_at: Cell<Instant>,
+    first: Arc<Mutex<()>>,
+    /// Since when the first one waits, and where it takes a connection to close.
+    wish: RefCell<Option<(Instant, oneshot::Sender<Stream>)>>,
+}
+
+/// What one login keeps between its attempts.
+#[derive(Default)]
+pub(crate) struct Waiter {
+    turn: Option<(Rc<Line>, OwnedMutexGuard<()>)>,
+    /// The connection whose place it has got. The next attempt closes it first.
+    pub(super) replaced: Option<Stream>,
+}
+
+impl Lines {
+    fn at(&self, run: Run, limits: &[ConnectionLimit]) -> Vec<Rc<Line>> {
+        let mut all = self.0.borrow_mut();
+        all.retain(|line| line.strong_count() > 0);
+        all.iter()
+            .filter_map(Weak::upgrade)
+            .filter(|it| it.run == run && limits.contains(&it.limit))
+            .collect()
+    }
+
+    /// One of `limits` at which logins wait, so that a new one must not pass them.
+    pub(super) fn find_reached(&self, run: Run, limits: &[ConnectionLimit]) -> Option<Full> {
+        let line = self.at(run, limits).pop()?;
+        Some(Full { run, limit: line.limit.clone(), at: line.refused_at.get() })
+    }
+
+    /// The line at one of `limits` whose first login has waited longest, and since when.
+    pub(crate) fn longest_waiting(
+        &self,
+        run: Run,
+        limits: &[ConnectionLimit],
+    ) -> Option<(Instant, Rc<Line>)> {
+        let waiting = self.at(run, limits).into_iter().filter_map(|line| Some((line.waits_since()?, line)));
+        waiting.min_by_key(|(since, _)| *since)
+    }
+
+    fn open(&self, full: &Full) -> Rc<Line> {
+        let line = self.at(full.run, std::slice::from_ref(&full.limit)).pop().unwrap_or_else(|| {
+            let line = Rc::new(Line {
+                run: full.run,
+                limit: full.limit.clone(),
+                refused_at: Cell::new(full.at),
+                first: Arc::default(),
+                wish: RefCell::default(),
+            });
+            self.0.borrow_mut().push(Rc::downgrade(&line));
+            line
+        });
+        line.refused_at.set(line.refused_at.get().max(full.at));
+        line
+    }
+}
+
+impl Line {
+    fn waits_since(&self) -> Option<Instant> {
+        self.wish.borrow().as_ref().filter(|(_, sender)| !sender.is_closed()).map(|(since, _)| *since)
+    }
+
+    /// Where to send a connection whose place the first login may have, if that still waits for one.
+    pub(crate) fn take_wish(&self) -> Option<oneshot::Sender<Stream>> {
+        self.wish.take().map(|(_, sender)| sender).filter(|sender| !sender.is_closed())
+    }
+}
+
+impl Waiter {
+    /// Whether it is the first of a line on this server.
+    pub(crate) fn is_first(&self, run: Run) -> bool {
+        self.turn.as_ref().is_some_and(|(line, _)| line.run == run)
+    }
+
+    pub(crate) fn leave_line(&mut self) {
+        self.turn = None;
+    }
+
+    /// Returns when the next attempt is due. Its client waits `since` then.
+    pub(crate) async fn wait_for_place(&mut self, proxy: &Proxy, full: &Full, since: Instant) {
+        let line = self.become_first(&proxy.servers.lines, full).await;
+        let retry_at = line.refused_at.get() + RETRY_PAUSE;
+        // An old refusal is no reason to close a connection.
+        if Instant::now() >= retry_at {
+            return;
+        }
+        if let Some(pools) = &proxy.pools {
+            self.replaced = pools.give_up_idle(proxy, full).await;
+        }
+        if self.replaced.is_none() {
+            let (sender, given) = oneshot::channel();
+            line.wish.replace(Some((since, sender)));
+            self.replaced = timeout_at(retry_at, given).await.ok().and_then(Result::ok);
+        }
+    }
+
+    async fn become_first(&mut self, lines: &Lines, full: &Full) -> Rc<Line> {
+        let line = lines.open(full);
+        self.turn.take_if(|(own, _)| !Rc::ptr_eq(own, &line));
+        if self.turn.is_none() {
+            let turn = Arc::clone(&line.first).lock_owned().await;
+            self.turn = Some((Rc::clone(&line), turn));
+        }
+        line
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use super::*;
+    use crate::fixtures::poll_once;
+
+    const RUN: Run = Run { boot: ha::Boot(1), started: 1 };
+
+    fn role(name: &str) -> Full {
+        Full { run: RUN, limit: ConnectionLimit::Role(name.to_owned()), at: Instant::now() }
+    }
+
+    #[test]
+    fn the_first_keeps_its_turn_until_it_leaves() {
+        let (lines, full) = (Lines::default(), role("app"));
+        let [mut first, mut second, mut third] = <[Waiter; 3]>::default();
+        assert!(poll_once(pin!(first.become_first(&lines, &full))).is_some());
+        let mut second = pin!(second.become_first(&lines, &full));
+        let mut third = pin!(third.become_first(&lines, &full));
+        assert!(poll_once(second.as_mut()).is_none() && poll_once(third.as_mut()).is_none());
+        assert!(poll_once(pin!(first.become_first(&lines, &full))).is_some());
+        first.leave_line();
+        assert!(poll_once(third).is_none());
+        assert!(poll_once(second).is_some());
+    }
+
+    #[test]
+    fn a_line_stops_only_the_logins_that_share_its_limit_and_server() {
+        let (lines, mut waiter) = (Lines::default(), Waiter::default());
+        assert!(poll_once(pin!(waiter.become_first(&lines, &role("app")))).is_some());
+        let is_stopped =
+            |run, name: &str| lines.find_reached(run, &[ConnectionLimit::Server, role(name).limit]).is_some();
+        assert!(is_stopped(RUN, "app"));
+        assert!(!is_stopped(RUN, "other") && !is_stopped(Run { started: 2, ..RUN }, "app"));
+        waiter.leave_line();
+        assert!(!is_stopped(RUN, "app"));
+    }
+}
