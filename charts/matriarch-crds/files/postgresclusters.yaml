@@ -2244,7 +2244,7 @@ spec:
                     default: true
                     description: |-
                       Whether the proxy finds out what has become of a commit whose primary was lost. That costs a round trip
-                      to the primary for each commit. With false, such a commit gets the error 08007.
+                      to the primary for some commits. With false, such a commit gets the error 08007.
                     type: boolean
                   resources:
                     description: Resources of a proxy. When left out, it requests 100m of CPU and 64Mi of memory, and has no limits.

@@ -56,6 +56,17 @@ impl Inbox {
         self.cursor = self.mark.take().unwrap_or(self.cursor);
     }
 
+    /// Makes the request's first Query or Execute the next unsent message. Returns false if the request is too large.
+    pub(crate) fn rewind_to_statement(&mut self) -> bool {
+        let Some(mark) = self.mark else { return false };
+        let mut kept = &self.bytes[mark..self.cursor];
+        while !matches!(kept.first(), Some(&(frontend::QUERY | frontend::EXECUTE)))
+            && take_message(&mut kept).is_some()
+        {}
+        self.cursor -= kept.len();
+        true
+    }
+
     pub(crate) fn unmark(&mut self) {
         self.mark = None;
         if self.unsent().is_empty() {

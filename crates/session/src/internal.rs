@@ -36,6 +36,22 @@ pg_catalog.current_setting('synchronous_commit'), \
 CASE WHEN pg_catalog.current_setting('client_min_messages') OPERATOR(pg_catalog.=) 'error' \
 THEN pg_catalog.set_config('client_min_messages', 'warning', true) END";
 
+/// Reads a ticket in the middle of a block, where no setting may change.
+pub const EARLY_TICKET: &str = "\
+SELECT pg_catalog.pg_current_xact_id_if_assigned(), pg_catalog.pg_current_wal_insert_lsn(), \
+pg_catalog.current_setting('synchronous_commit')";
+
+/// Fails if the transaction has an id, and otherwise changes the same setting as [`TICKET`]. Plain SQL cannot raise an
+/// error, so it asks for a setting whose name explains the error in the server's log.
+pub const GUARD: &str = "\
+SELECT CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL \
+THEN pg_catalog.current_setting('matriarch_proxy reads the id of this transaction, and then commits it') \
+WHEN pg_catalog.current_setting('client_min_messages') OPERATOR(pg_catalog.=) 'error' \
+THEN pg_catalog.set_config('client_min_messages', 'warning', true) END";
+/// Precedes [`GUARD`], so that the transaction survives its error.
+pub const SAVEPOINT: &str = "SAVEPOINT \"matriarch.dev/guard\"";
+pub const UNDO_GUARD: &str = "ROLLBACK TO \"matriarch.dev/guard\"";
+
 /// Whether the open block can begin anew unnoticed. `$1` is [`NAME`]. The proxy itself follows the unnamed portal.
 pub const HAS_ONLY_READ: &str = "\
 SELECT pg_catalog.current_setting('transaction_isolation') OPERATOR(pg_catalog.=) 'read committed' \

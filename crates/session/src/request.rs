@@ -5,12 +5,14 @@ use std::rc::Rc;
 
 use crate::deeds::Deeds;
 use crate::failure::Failure;
-use crate::message::{self, Status};
+use crate::message::Status;
 use crate::obstacle::Cause;
 use crate::prepared::Parsed;
 use crate::rules::{Rule, Rules};
-use crate::sql::{self, Change, Key, Kind, Name, Statement};
+use crate::sql::{Change, Key, Kind, Name, Statement};
 use crate::state::Knowledge;
+use crate::tags::backend;
+use crate::ticket_query::TicketRow;
 use crate::verdict::{Term, Ticket};
 
 /// A message that the server has not answered completely.
@@ -30,8 +32,10 @@ pub(crate) enum Unanswered {
     Own,
     /// A Sync of the proxy in the middle of the client's request.
     OwnSync,
-    /// Like [`Self::Own`], for the query that reads a ticket.
+    /// Like [`Self::Own`], for the queries in front of a commit point.
     Ticket,
+    /// The same for a ticket in the middle of a block, with the term in which the proxy has asked.
+    EarlyTicket(Term),
     /// One of the messages that stand for the client's Query. The client gets its rows, notices and errors.
     Converted,
     /// The proxy's Describe of a statement that it has parsed again.
@@ -49,8 +53,29 @@ impl Unanswered {
     pub(crate) fn is_own(&self) -> bool {
         matches!(
             self,
-            Self::Own | Self::OwnSync | Self::Ticket | Self::Converted | Self::Recheck(_) | Self::Fail(_)
+            Self::Own
+                | Self::OwnSync
+                | Self::Ticket
+                | Self::EarlyTicket(_)
+                | Self::Converted
+                | Self::Recheck(_)
+                | Self::Fail(_)
         )
+    }
+
+    /// The type of an answer without a body that can stand for the server's, if the message is known to have succeeded.
+    pub(crate) fn foreseen_answer(&self) -> Option<u8> {
+        match self {
+            Self::Parse(_) => Some(backend::PARSE_COMPLETE),
+            Self::Bind => Some(backend::BIND_COMPLETE),
+            Self::DescribePortal(Some(parsed)) if parsed.statement.kind == Kind::Commit => {
+                Some(backend::NO_DATA)
+            }
+            Self::CloseStatement(_) | Self::ClosePortal | Self::Own | Self::Ticket => {
+                Some(backend::CLOSE_COMPLETE)
+            }
+            _ => None,
+        }
     }
 }
 
@@ -94,6 +119,8 @@ pub(crate) enum Attempt {
     Again,
     /// The first attempt may have committed, which is harmless only if it wrote nothing.
     AgainReadOnly,
+    /// The same for the `COMMIT` of a block of reads, whose guard was not answered. It waits for a scan.
+    CommitInDoubt,
 }
 
 /// What the statements that a request has sent so far can do.
@@ -106,6 +133,10 @@ pub(crate) struct Effects {
     pub in_block: bool,
     pub begins: bool,
     pub rolls_back: bool,
+    /// A block that is open behind the last statement may be another one than before.
+    pub may_end_block: bool,
+    /// Rows may have changed, and no query for an early ticket has followed.
+    pub modifies: bool,
     pub reads_outside_block: bool,
     /// There are writes outside a block, which the end of the request commits.
     pub commits_at_end: bool,
@@ -164,6 +195,8 @@ pub(crate) struct Request {
     pub commit: Commit,
     /// Its ticket shows that its commit does not wait for the standbys.
     pub is_unreplicated: bool,
+    /// Its `COMMIT` has no ticket, and follows a guard that is not answered yet.
+    pub is_guarded: bool,
     /// The request is a Query that runs in the extended protocol.
     pub is_converted: bool,
     /// That Query's `CommandComplete`, which the client gets only after the commit.
@@ -229,22 +262,15 @@ impl Request {
         self.unanswered.iter().rev().find_map(closes).unwrap_or(false)
     }
 
-    /// `row` is the `DataRow` of [`crate::internal::TICKET`]. If it is malformed, the commit has no ticket.
-    pub(crate) fn read_ticket(&mut self, row: &[u8]) {
-        let Commit::Asked(term) = self.commit else { return };
-        let mut columns = message::Fields(row.get(2..).unwrap_or_default());
-        let mut next = || str::from_utf8(columns.value()?).ok();
-        let mut read = || {
-            let (xid, lsn, durability) = (next()?, next()?, next()?);
-            if xid.is_empty() {
-                return Some(None);
-            }
-            self.is_unreplicated |= !sql::is_durable(durability.as_bytes());
-            let (high, low) = lsn.split_once('/')?;
-            let [high, low] = [high, low].map(|half| u32::from_str_radix(half, 16).ok().map(u64::from));
-            Some(Some(Ticket { term, xid: xid.parse().ok()?, lsn: high? << 32 | low? }))
-        };
-        self.commit = read().map_or(self.commit, Commit::Taken);
+    /// `body` is the `DataRow` of a query in front of the commit point. If it is malformed, the commit has no ticket.
+    pub(crate) fn read_ticket(&mut self, body: &[u8]) {
+        self.is_guarded = false;
+        let (Commit::Asked(term) | Commit::Sent(Some(Ticket { term, .. }))) = self.commit else { return };
+        let Some(row) = TicketRow::read(body, term) else { return };
+        self.is_unreplicated = row.is_unreplicated;
+        if !self.commit.was_sent() {
+            self.commit = Commit::Taken(row.ticket);
+        }
     }
 
     /// Notes that the client's next message is sent, and commits.
@@ -271,6 +297,8 @@ impl Request {
         let is_first_begin = statement.kind == Kind::Begin && !has_work;
         effects.does_more_than_read |= kind != Kind::Read && !is_first_begin;
         effects.statements += 1;
+        effects.may_end_block |= statement.may_end_block || matches!(kind, Kind::Commit | Kind::Rollback);
+        effects.modifies |= kind == Kind::Write && statement.usage.modifies;
         match kind {
             Kind::Control | Kind::RollbackTo => {}
             Kind::Begin => (effects.begins, effects.in_block, effects.commits_at_end) = (true, true, false),

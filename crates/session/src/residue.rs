@@ -7,7 +7,7 @@ use crate::database::{Database, ScanNumber};
 use crate::deeds::Deeds;
 use crate::prepared::{Columns, Parsed, SharedName};
 use crate::sql::Name;
-use crate::ticket_query::TicketQuery;
+use crate::ticket_query::TicketQueries;
 
 /// The state that a session expects on a connection.
 #[derive(Debug, Clone, Default)]
@@ -31,7 +31,7 @@ pub struct Residue {
     pub(crate) has_failed_scan: bool,
     /// The last scan that [`Self::review_findings`] has seen.
     pub(crate) reviewed: ScanNumber,
-    pub(crate) ticket_query: TicketQuery,
+    pub(crate) ticket_queries: TicketQueries,
     /// The statements that all sessions share.
     pub(crate) statements: BTreeMap<SharedName, Shared>,
 }

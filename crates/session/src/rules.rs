@@ -109,6 +109,14 @@ pub enum Rule {
     RememberBlockWrites,
     /// Any other commit without an id succeeds only if its run has ended.
     NoIdAwaitsEndOfRun,
+    /// An early ticket is forgotten after any statement that may end its block.
+    EarlyTicketEndsWithBlock,
+    /// A `COMMIT` that is sent without a ticket follows a query that fails if the transaction has an id.
+    GuardCommitOfReads,
+    /// Without that query's answer, the commit does not count as a success.
+    GuardedCommitIsNoSuccess,
+    /// It gets 40001 only after a later scan, because a new view may have sent a notification.
+    ScanAfterGuardedCommit,
     /// A proof needs the terms from the ticket's on.
     HistoryReachesTicket,
     /// After a promotion, a commit is the ticket's only if the timeline has forked above the ticket.
@@ -139,7 +147,7 @@ pub enum Rule {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Rules {
     #[cfg(feature = "switchable-rules")]
-    off: u64,
+    off: u128,
 }
 
 impl Rules {
@@ -150,13 +158,13 @@ impl Rules {
 
     #[cfg(feature = "switchable-rules")]
     pub const fn hold(self, rule: Rule) -> bool {
-        self.off & (1 << rule as u64) == 0
+        self.off & (1 << rule as u32) == 0
     }
 
     #[cfg(feature = "switchable-rules")]
     #[must_use]
     pub const fn without(mut self, rule: Rule) -> Self {
-        self.off |= 1 << rule as u64;
+        self.off |= 1 << rule as u32;
         self
     }
 }

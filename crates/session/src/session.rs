@@ -14,6 +14,7 @@ mod loss;
 mod lost_data;
 mod names;
 mod pooling;
+mod quick_commit;
 mod reach;
 mod reading_block;
 mod requests;
@@ -33,13 +34,14 @@ use crate::request::Request;
 use crate::rules::{Rule, Rules};
 use crate::sql::Dialect;
 use crate::state::State;
-use crate::ticket_query::TicketQuery;
+use crate::ticket_query::TicketQueries;
 use crate::{limits, parameters};
 use exchange::Exchange;
 use last_value::LastInsert;
 use loss::Loss;
 use lost_data::Exposure;
 use pooling::Loan;
+use quick_commit::EarlyTicket;
 use reach::{DueScan, RecentUses};
 use reading_block::BlockReads;
 
@@ -147,7 +149,10 @@ pub struct Session {
     is_block_doubtful: bool,
     state: State,
     prepared: Prepared,
-    ticket_query: TicketQuery,
+    ticket_queries: TicketQueries,
+    early_ticket: EarlyTicket,
+    /// See [`Self::expects_no_id`].
+    was_stopped_by_guard: bool,
     inbox: Inbox,
     client_tail: Tail,
     skip: Skip,
@@ -196,7 +201,9 @@ impl Session {
             is_block_doubtful: false,
             state: State::default(),
             prepared: Prepared::default(),
-            ticket_query: TicketQuery::default(),
+            ticket_queries: TicketQueries::default(),
+            early_ticket: EarlyTicket::default(),
+            was_stopped_by_guard: false,
             inbox: Inbox::default(),
             client_tail: Tail::default(),
             skip: Skip::Nothing,

@@ -385,11 +385,14 @@ impl Backend {
         })
     }
 
-    /// Nobody can tell that the transaction gets its id only now, and not at its first write.
+    /// Nobody can tell that the transaction gets its id only now, and not at its first write. It keeps the id
+    /// after `ROLLBACK TO`.
     fn xid(&mut self, store: &mut Store) -> Option<u64> {
         let has_written = !self.now.rows.is_empty() || self.now.violates_constraint;
         let assign = || if store.logs_late { store.log.assign_xid() } else { store.log.begin() };
-        has_written.then(|| *self.begin().xid.get_or_insert_with(assign))
+        let xid = &mut self.begin().xid;
+        *xid = xid.or_else(|| has_written.then(assign));
+        *xid
     }
 
     fn commit_implicit(&mut self, store: &mut Store) -> Result<(), Failure> {
@@ -403,7 +406,7 @@ impl Backend {
         }
         if let Some(xid) = self.xid(store) {
             store.log.commit(xid);
-            if std::mem::take(&mut self.cancels_wait) {
+            if !self.now.rows.is_empty() && std::mem::take(&mut self.cancels_wait) {
                 let fields = Message::new(b'N').text("SWARNING").text("VWARNING").text("C01000");
                 self.answers.push(fields.text("Mcanceling wait").text("RSyncRepWaitForLSN").text(""));
                 self.flush = true;

@@ -20,7 +20,9 @@ pub fn without(name: &str) -> Result<Rules> {
 fn promising_seed(rule: Rule) -> Option<u64> {
     match rule {
         Rule::ReadOnlyAgain | Rule::WarningIsNoSuccess => Some(15),
-        Rule::UnrepeatedReadIsUnknown | Rule::LateFindingStopsRepeat => Some(3),
+        Rule::UnrepeatedReadIsUnknown | Rule::LateFindingStopsRepeat | Rule::ScanAfterGuardedCommit => {
+            Some(3)
+        }
         Rule::NoIdAwaitsEndOfRun => Some(23),
         Rule::WritingReadIsWrite => Some(34),
         Rule::UnknownStateEnds => Some(10),
@@ -29,8 +31,13 @@ fn promising_seed(rule: Rule) -> Option<u64> {
         Rule::FunctionsDirty | Rule::LimitClientBytes => Some(18),
         Rule::RestartFollowsTicket => Some(141),
         Rule::HoldingEnds => Some(13),
-        Rule::LateFindingDirties | Rule::ScanNewRun | Rule::SuspendOnlyReads => Some(6),
+        Rule::LateFindingDirties
+        | Rule::ScanNewRun
+        | Rule::SuspendOnlyReads
+        | Rule::GuardCommitOfReads
+        | Rule::GuardedCommitIsNoSuccess => Some(6),
         Rule::LostCommitsEnd => Some(7),
+        Rule::EarlyTicketEndsWithBlock => Some(8),
         Rule::RefusedCommitEndsBlock => Some(12),
         Rule::NothingInsideMessage => Some(65),
         Rule::NotAgainWithDblink => Some(112),

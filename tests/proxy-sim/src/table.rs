@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use session::internal::{NAME, TICKET};
+use session::internal::{GUARD, NAME, TICKET, UNDO_GUARD};
 
 use crate::client::Act;
 use crate::protocol::Message;
@@ -19,6 +19,10 @@ pub type Outcomes = BTreeSet<&'static str>;
 /// Whether this is the error for an unknown statement or portal. The proxy must assume the worst of such a name.
 pub fn names_nothing(answer: &Message) -> bool {
     matches!(answer.sqlstate(), Some("26000" | "34000"))
+}
+
+fn is_own_parse(message: &Message, text: &str) -> bool {
+    message.tag == b'P' && *message == Message::parse(&String::from_utf8_lossy(NAME), text)
 }
 
 /// The statements that a client's messages execute.
@@ -66,13 +70,15 @@ struct Request {
     /// There are writes outside a block, which the next Sync commits.
     commits_at_end: bool,
     has_asked_for_ticket: bool,
+    /// A guard stands for the ticket, so the proxy cannot know whether the transaction has an id.
+    is_guarded: bool,
     /// A commit point was sent behind its ticket.
     has_ticketed_commit: bool,
     /// This connection or an earlier one has got a read outside a block.
     reads_outside_block: bool,
     /// Its view does more, unknown to the proxy.
     view_may_commit: bool,
-    /// Its commit has no id, and an earlier connection has got it.
+    /// Its commit has no id or is guarded, and an earlier connection has got it.
     awaits_end_of_run: bool,
     sets: bool,
     writes: bool,
@@ -92,8 +98,11 @@ struct Request {
 
 impl Request {
     fn follow_commit(&mut self, message: &Message) {
-        self.may_commit |= self.has_ticketed_commit && !matches!(message.tag, b'S' | b'H');
-        self.has_asked_for_ticket |= *message == Message::parse(&String::from_utf8_lossy(NAME), TICKET);
+        // The proxy rolls the block back if its own query in front of the `COMMIT` has failed.
+        self.may_commit |=
+            self.has_ticketed_commit && !self.has_failed && !matches!(message.tag, b'S' | b'H');
+        self.is_guarded |= is_own_parse(message, GUARD);
+        self.has_asked_for_ticket |= self.is_guarded || is_own_parse(message, TICKET);
         if message.tag == b'S' && self.commits_at_end && !self.has_failed {
             self.has_ticketed_commit = self.has_asked_for_ticket;
             self.may_commit |= !self.has_asked_for_ticket;
@@ -121,6 +130,8 @@ pub struct Observer {
     unknown: bool,
     wrote: bool,
     has_read_unknown_view: bool,
+    /// Like that, for the view that writes.
+    has_written_unseen: bool,
 }
 
 /// What else is known when a connection ends.
@@ -189,6 +200,14 @@ impl Observer {
         }
     }
 
+    /// A guard that fails makes the server skip the `COMMIT`, and the proxy sends that again behind a ticket.
+    fn follow_guard(&mut self, message: &Message) {
+        if is_own_parse(message, UNDO_GUARD) {
+            self.forget_skipped_request();
+            self.request = Request { is_answered: self.request.is_answered, ..Request::default() };
+        }
+    }
+
     /// Follows a message to the server. Returns how often it has been sent, if it is the client's Execute or Query.
     pub fn follow_to_server(
         &mut self,
@@ -198,6 +217,7 @@ impl Observer {
         resolves_commits: bool,
         knows_views: bool,
     ) -> Option<u8> {
+        self.follow_guard(message);
         self.request.follow_commit(message);
         if !matches!(message.tag, b'E' | b'Q') {
             return None;
@@ -252,6 +272,7 @@ impl Observer {
             request.view_may_commit |= is_unknown_view && !request.in_block;
             // A scan on a later run may have found it.
             self.has_read_unknown_view |= is_unknown_view && *sql != Sql::WritingView;
+            self.has_written_unseen |= is_unknown_view && *sql == Sql::WritingView;
             request.sets |= sql.dirties(true);
             self.dirty |= class == Class::Opaque
                 || sql.dirties(request.in_block)
@@ -326,7 +347,8 @@ impl Observer {
         self.block_was_lost = self.in_block;
         let request = &mut self.request;
         request.is_cut_off = true;
-        request.awaits_end_of_run = request.has_ticketed_commit && circumstances.ticket_lacks_id;
+        request.awaits_end_of_run |=
+            request.has_ticketed_commit && (circumstances.ticket_lacks_id || request.is_guarded);
         if !request.is_answered {
             let is_repeated = request.is_repeated || request.statements > 0;
             let Request { reads_outside_block, view_may_commit, awaits_end_of_run, .. } = *request;
@@ -368,8 +390,9 @@ impl Observer {
         allow("57P01", is_unfit || is_dirty || circumstances.run_goes_on);
         allow("08006", circumstances.run_goes_on || (cannot_repeat && !stays_in_block));
         let commits = request.has_ticketed_commit || request.has_asked_for_ticket || request.commits_at_end;
-        let may_notify = circumstances.ticket_lacks_id
+        let may_notify = (circumstances.ticket_lacks_id || request.is_guarded)
             && (request.writes
+                || request.is_guarded && self.has_written_unseen
                 || self.block_has_write
                 || self.has_read_unknown_view
                 || circumstances.run_goes_on);

@@ -1,6 +1,7 @@
 //! Generates what clients send, in the styles of real drivers.
 
 mod careless;
+mod early_tickets;
 mod without_id;
 
 use std::time::Duration;
@@ -93,6 +94,9 @@ impl Workload {
             writer.notifications();
         } else if seed % 10 == 3 {
             writer.read_alone_and_in_block(sql::NOTIFYING_VIEW);
+            writer.read_without_guard(sql::NOTIFYING_VIEW);
+        } else if seed % 10 == 8 {
+            writer.early_tickets();
         } else if seed % 10 == 4 {
             for view in [sql::NOTIFYING_VIEW, sql::WRITING_VIEW, sql::SETTING_VIEW] {
                 writer.read_alone_and_in_block(view);

@@ -47,7 +47,7 @@ pub struct Proxy {
     pub hold_timeout: Duration,
 
     /// Whether the proxy finds out what has become of a commit whose primary was lost. That costs a round trip
-    /// to the primary for each commit. With false, such a commit gets the error 08007.
+    /// to the primary for some commits. With false, such a commit gets the error 08007.
     #[serde(default = "crate::yes")]
     pub resolve_commits: bool,
 

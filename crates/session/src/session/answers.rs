@@ -9,7 +9,7 @@ use super::commit::is_unreplicated;
 use super::reset::ResetProgress;
 use super::{Block, Link, Session, Skip, Step, Tail};
 use crate::failure::Failure;
-use crate::message::{self, Fields, HEADER, Header, Severity, Status, Target, error_field};
+use crate::message::{self, Fields, HEADER, Header, Severity, Status, error_field};
 use crate::obstacle::Cause;
 use crate::prepared::{Columns, digest};
 use crate::request::{Attempt, Commit, Flow, Unanswered};
@@ -17,7 +17,7 @@ use crate::residue::Shared;
 use crate::rules::Rule;
 use crate::sql::{Change, Kind};
 use crate::tags::{backend, field};
-use crate::ticket_query::TicketQuery;
+use crate::ticket_query::{TicketQueries, TicketRow};
 use crate::{internal, limits, parameters};
 
 /// An unknown name, an unknown schema, and a failed block.
@@ -224,8 +224,12 @@ impl Session {
 
     fn follow_result(&mut self, tag: u8, body: &[u8], step: &mut Step<'_>) -> bool {
         let request = &mut self.request;
-        if tag == backend::DATA_ROW && matches!(request.unanswered.front(), Some(Unanswered::Ticket)) {
-            request.read_ticket(body);
+        match (tag, request.unanswered.front()) {
+            (backend::DATA_ROW, Some(Unanswered::Ticket)) => request.read_ticket(body),
+            (backend::DATA_ROW, Some(Unanswered::EarlyTicket(term))) => {
+                self.early_ticket.row = TicketRow::read(body, *term).unwrap_or_default();
+            }
+            _ => {}
         }
         let Some(first) = request.unanswered.front() else { return true };
         let is_own = first.is_own()
@@ -333,7 +337,7 @@ impl Session {
                 self.prepared.remove_named();
                 self.state.deallocate_all();
                 self.forget_all_shared();
-                self.ticket_query = TicketQuery::default();
+                self.ticket_queries = TicketQueries::default();
             }
             b"DEALLOCATE\0" => {
                 if let Some(name) = self.request.deallocates.pop_front() {
@@ -355,13 +359,16 @@ impl Session {
             self.end(&Failure::OutcomeUnknown, step);
             return false;
         }
+        let is_ticket = matches!(self.request.unanswered.front(), Some(Unanswered::Ticket));
+        if is_ticket && self.take_commit_back(sqlstate, step) {
+            return false;
+        }
         // Clients can call a function before their migration has made it. It must still be looked for then.
         let has_not_run =
             sqlstate.is_some_and(|code| BEFORE_EXECUTION.iter().any(|start| code.starts_with(start)));
         if has_not_run && self.request.effects.statements == 1 {
             self.request.effects.new_names.clear();
         }
-        let is_ticket = matches!(self.request.unanswered.front(), Some(Unanswered::Ticket));
         match self.request.unanswered.front() {
             // Its Close has succeeded.
             Some(Unanswered::Parse(parsed)) => {
@@ -377,14 +384,16 @@ impl Session {
         if !self.request.deallocates.is_empty() {
             self.spoil();
         }
-        self.ticket_query.doubt();
+        self.ticket_queries.doubt();
         let mut replacement = self.skip_after_error(step);
         // The client takes the error for that of its `COMMIT`, which would have ended the block.
-        if is_ticket && self.request.effects.in_block {
-            message::sync(&mut step.output.to_server);
-            message::close(&mut step.output.to_server, Target::Portal, internal::NAME);
-            self.request.unanswered.extend([Unanswered::OwnSync, Unanswered::Own]);
-            self.run_own(internal::ROLLBACK, step);
+        let was_sent = self.request.commit.was_sent();
+        if is_ticket && (self.request.effects.in_block || was_sent) {
+            self.run_after_error(internal::ROLLBACK, step);
+            if was_sent {
+                message::sync(&mut step.output.to_server);
+                self.request.unanswered.push_back(Unanswered::Sync);
+            }
         }
         if self.block == Block::Lost && self.holds(Rule::ReportLostBlock) {
             replacement = Some(Failure::RolledBack);
@@ -395,7 +404,7 @@ impl Session {
         self.prepared.forget_portals();
         let request = &mut self.request;
         (request.has_failed, request.is_answered, request.flow) = (true, true, Flow::Free);
-        request.commit = Commit::NotDue;
+        (request.commit, request.is_guarded) = (Commit::NotDue, false);
         request.command_tag.clear();
         replacement.inspect(|failure| failure.send(Severity::Error, step.output)).is_none()
     }
@@ -455,6 +464,7 @@ impl Session {
             self.prepared.forget_portals();
         }
         self.follow_reading_block(status, step);
+        self.follow_early_ticket(status);
         self.block_has_write = self.transaction_writes();
         self.block_commits_elsewhere = self.transaction_commits_elsewhere();
         self.status = status;

@@ -8,7 +8,7 @@
 //!   ticket to the leader's agent, whose *verdict* is committed, not committed or unknown.
 //!
 //! The commit is not sent in the same write as the ticket's query, because the ticket could then be lost
-//! while the commit survives.
+//! while the commit survives. Most blocks need not wait all the same: see [`super::quick_commit`].
 //!
 //! `holds(Rule::…)` is always true in production. Only the simulator switches a rule off.
 
@@ -20,6 +20,7 @@ use crate::request::{Commit, Flow, Unanswered};
 use crate::rules::Rule;
 use crate::sql::{self, Kind, Statement};
 use crate::tags::{backend, field, frontend};
+use crate::ticket_query::TicketQuery;
 use crate::verdict::Ticket;
 
 /// How many messages [`Session::convert_query`] writes. The server answers each of them.
@@ -74,11 +75,17 @@ impl Session {
     }
 
     /// Returns false if `statement` is a commit point that must wait for its ticket. The `COMMIT` of an empty or
-    /// failed transaction commits nothing, and needs none.
-    pub(super) fn ensure_ticket_for(&mut self, statement: &Statement, step: &mut Step<'_>) -> bool {
+    /// failed transaction commits nothing, and needs none. `is_last` means that only the end of the request follows.
+    pub(super) fn ensure_ticket_for(
+        &mut self,
+        statement: &Statement,
+        is_last: bool,
+        step: &mut Step<'_>,
+    ) -> bool {
         let has_work = self.status == Status::InBlock || self.request.effects.statements > 0;
         let has_failed = self.status == Status::Failed || self.block == Block::Lost;
-        statement.kind != Kind::Commit || !has_work || has_failed || self.ensure_ticket(step)
+        let needs_ticket = statement.kind == Kind::Commit && has_work && !has_failed;
+        !needs_ticket || is_last && self.prepare_quick_commit(step) || self.ensure_ticket(step)
     }
 
     /// Call this when the client's next message is a commit point. If that still needs a ticket, asks the server
@@ -87,12 +94,15 @@ impl Session {
         if self.request.commit != Commit::NotDue || !self.resolves_commits(step) {
             return true;
         }
-        let messages = self.ticket_query.write(&mut step.output.to_server);
+        self.send_before_commit(TicketQuery::Ticket, step);
         message::flush(&mut step.output.to_server);
-        let request = &mut self.request;
-        request.unanswered.extend((0..messages).map(|_| Unanswered::Ticket));
-        (request.commit, request.flow) = (Commit::Asked(self.primary.term), Flow::Paused);
+        (self.request.commit, self.request.flow) = (Commit::Asked(self.primary.term), Flow::Paused);
         false
+    }
+
+    pub(super) fn send_before_commit(&mut self, query: TicketQuery, step: &mut Step<'_>) {
+        let messages = self.ticket_queries.write(query, &mut step.output.to_server);
+        self.request.unanswered.extend((0..messages).map(|_| Unanswered::Ticket));
     }
 
     /// Whether the write of a simple Query gives the same result in the extended protocol. If not, it stays a Query,
@@ -160,17 +170,36 @@ impl Session {
         }
     }
 
-    /// The withheld answers up to the end of the ticket's query. The client gets them after the verdict.
-    pub(super) fn answers_before_commit<'a>(&self, withheld: &'a [u8]) -> &'a [u8] {
+    /// The answers up to the end of the ticket's query. The client gets them after the verdict. Those that a commit
+    /// has not waited for may be missing from `withheld`, and are made up.
+    pub(super) fn answers_before_commit(&self, mut withheld: &[u8]) -> Vec<u8> {
+        let unanswered = &self.request.unanswered;
         let is_ticket = |message: &Unanswered| matches!(message, Unanswered::Ticket);
-        let mut left = self.request.unanswered.iter().rposition(is_ticket).map_or(0, |last| last + 1);
-        let mut rest = withheld;
-        while left > 0
-            && let Some((tag, _)) = message::take_message(&mut rest)
+        let count = unanswered.iter().rposition(is_ticket).map_or(0, |last| last + 1);
+        let (mut answers, mut answered) = (Vec::new(), 0);
+        while answered < count
+            && let Some((tag, body)) = message::take_message(&mut withheld)
+            && tag != backend::ERROR
         {
-            left -= usize::from(message::completes(tag));
+            message::write(&mut answers, tag, |out| out.extend_from_slice(body));
+            answered += usize::from(message::completes(tag));
         }
-        &withheld[..withheld.len() - rest.len()]
+        for tag in unanswered.range(answered..count).filter_map(Unanswered::foreseen_answer) {
+            message::write(&mut answers, tag, |_| {});
+        }
+        answers
+    }
+
+    /// Runs `text` after an error in the queries in front of a commit point. The server skips all up to a Sync.
+    pub(super) fn run_after_error(&mut self, text: &str, step: &mut Step<'_>) {
+        let unanswered = &mut self.request.unanswered;
+        if !matches!(unanswered.back(), Some(Unanswered::Sync)) {
+            message::sync(&mut step.output.to_server);
+        }
+        message::close(&mut step.output.to_server, Target::Portal, NAME);
+        unanswered.clear();
+        unanswered.extend([Unanswered::OwnSync, Unanswered::Own]);
+        self.run_own(text, step);
     }
 
     /// Whether a statement of the open transaction is a write or a `NOTIFY`, or can reach one.
@@ -179,7 +208,7 @@ impl Session {
             || self.status != Status::Idle && self.block_has_write && self.holds(Rule::RememberBlockWrites)
     }
 
-    /// What is known of the commit when the server connection ends. `None` if no commit point was sent.
+    /// What is known of the commit when the server connection ends. `None` if it cannot have committed a row.
     pub(super) fn doubt(&self, step: &Step<'_>) -> Option<Doubt> {
         let is_dirty = self.request.effects.dirties || self.state.is_dirty();
         Some(match self.request.commit {
@@ -193,6 +222,10 @@ impl Session {
             // `NOTIFY` takes its id only in the commit. It must not run again, because listeners may have got it.
             Commit::Sent(None) if self.transaction_writes() && self.holds(Rule::WriteWithoutIdIsUnknown) => {
                 Doubt::Lasting
+            }
+            // If a view has written unseen, the guard has stopped the commit. Otherwise there was no row to commit.
+            Commit::Sent(None) if self.request.is_guarded && self.holds(Rule::GuardedCommitIsNoSuccess) => {
+                return None;
             }
             Commit::Sent(None) if self.holds(Rule::NoIdAwaitsEndOfRun) => Doubt::UntilEndOfRun,
             Commit::Sent(None) | Commit::Acknowledged => Doubt::None,

@@ -270,7 +270,7 @@ impl Session {
         let Link::Restoring(mut login) = std::mem::replace(&mut self.link, Link::Detached) else { return };
         (self.link, self.needs_new_connection) = (Link::Attached(login.run), false);
         self.exposure.may_lower_durability |= login.lowers_durability;
-        self.ticket_query = login.residue.ticket_query;
+        self.ticket_queries = login.residue.ticket_queries;
         let changed = if login.parameters == self.parameters { &[][..] } else { &login.parameters };
         for (name, value) in changed {
             if self.set_parameter(name, value) && self.holds(Rule::ReportParameters) {

@@ -9,6 +9,7 @@ use std::time::Duration;
 use super::answers::{is_fatal, is_last_warning};
 use super::commit::{Doubt, is_unreplicated};
 use super::last_value::LastInsert;
+use super::quick_commit::EarlyTicket;
 use super::{Block, Link, Session, Skip, Step};
 use crate::failure::Failure;
 use crate::io::{Action, Occurrence, Phase, Primary, RunId};
@@ -157,18 +158,19 @@ impl Session {
         }
         self.drop_exchange(step);
         (self.loan, self.settings_digest, self.last_insert) = (None, None, LastInsert::None);
+        self.early_ticket = EarlyTicket::default();
         self.server_tail.size = 0;
         self.client_tail.is_passed_on = false;
         self.prepared.leave_server();
         let (doubt, withheld) = (self.doubt(step), self.answers_before_commit(&answers));
         let fate = match doubt {
             None => self.decide_fate(&[], step),
-            Some(Doubt::None) => self.apply_verdict(Verdict::Committed, withheld, step),
-            Some(Doubt::UntilEndOfRun) => Fate::AwaitEndOfRun(withheld.to_vec()),
+            Some(Doubt::None) => self.apply_verdict(Verdict::Committed, &withheld, step),
+            Some(Doubt::UntilEndOfRun) => Fate::AwaitEndOfRun(withheld),
             Some(Doubt::Lasting) => Fate::End(Failure::OutcomeUnknown),
             Some(Doubt::UntilVerdict(ticket)) => {
                 step.act(Action::Judge(ticket));
-                Fate::AwaitVerdict(withheld.to_vec())
+                Fate::AwaitVerdict(withheld)
             }
         };
         let is_waiting = matches!(fate, Fate::Abort | Fate::AwaitVerdict(_) | Fate::AwaitEndOfRun(_));
@@ -232,6 +234,7 @@ impl Session {
     fn decide_fate(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
         let was_committing = self.request.commit != Commit::NotDue;
         let is_read_in_doubt = self.is_repeating_read()
+            || self.request.is_guarded
             || self.may_have_committed_read(step) && self.holds(Rule::UnrepeatedReadIsUnknown);
         let fate = self.repeat_or_abort(withheld, step);
         let is_work_lost = was_committing || self.block == Block::Lost;
@@ -244,9 +247,11 @@ impl Session {
         }
     }
 
-    /// Whether the request is a read whose first attempt may have committed. It can then only succeed or get 08007.
+    /// Whether the request is a read, or the `COMMIT` of reads, whose first attempt may have committed. Any failure is
+    /// then 08007.
     pub(super) fn is_repeating_read(&self) -> bool {
-        self.request.attempt == Attempt::AgainReadOnly && self.holds(Rule::UnrepeatedReadIsUnknown)
+        matches!(self.request.attempt, Attempt::AgainReadOnly | Attempt::CommitInDoubt)
+            && self.holds(Rule::UnrepeatedReadIsUnknown)
     }
 
     fn repeat_or_abort(&mut self, withheld: &[u8], step: &mut Step<'_>) -> Fate {
@@ -297,6 +302,9 @@ impl Session {
     }
 
     fn take_request_back(&mut self, is_work_lost: bool, step: &mut Step<'_>) {
+        if self.request.is_guarded && self.holds(Rule::ScanAfterGuardedCommit) {
+            return self.rewind_request(Attempt::CommitInDoubt);
+        }
         let request = &self.request;
         let effects = &request.effects;
         let attempt = if self.may_have_committed_read(step) && self.holds(Rule::ReadOnlyAgain) {

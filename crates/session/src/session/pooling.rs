@@ -115,7 +115,7 @@ impl Session {
         if script != residue.state.script {
             (residue.state.script, self.settings_digest) = (script, None);
         }
-        (residue.was_used, residue.ticket_query) = (true, self.ticket_query);
+        (residue.was_used, residue.ticket_queries) = (true, self.ticket_queries);
         self.prepared.leave_server();
         // What a function has set that no scan has found yet stays behind.
         (self.link, self.last_statement) = (Link::Detached, None);

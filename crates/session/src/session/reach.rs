@@ -116,7 +116,7 @@ impl Session {
         }
         effects.add(reach.deeds, || Cause::of(&reach));
         if statement.kind == Kind::Control || effects.dirties {
-            self.ticket_query.doubt();
+            self.ticket_queries.doubt();
         }
         let is_for_reads =
             || statement.usage.has(Key::of(b"view")) || statement.usage.has(Key::of(b"policy"));

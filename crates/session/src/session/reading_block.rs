@@ -3,16 +3,19 @@
 //! With `READ COMMITTED`, each statement has a snapshot of its own, so such a block has nothing but its locks. The
 //! proxy rolls it back, and the same `BEGIN` opens it again before the client's next statement.
 //! No query shows a pending notification, so a scan must first confirm that none of the reads can have sent one.
+//! The same holds before the 40001 for such a block's `COMMIT` that was in flight behind its guard.
 
 use std::time::Duration;
 
 use super::exchange::Purpose;
 use super::{Block, Link, Session, Step};
 use crate::deeds::Deeds;
+use crate::failure::Failure;
 use crate::functions::Use;
 use crate::internal;
 use crate::io::Phase;
 use crate::message::Status;
+use crate::request::Attempt;
 use crate::rules::Rule;
 use crate::sql::Statement;
 
@@ -45,12 +48,14 @@ impl Session {
         effects.does_more_than_read = uses.len() > MAX_USES;
     }
 
-    /// Returns false while a suspended block waits for its scan. It is lost if that fails, or finds more than reads.
+    /// Returns false while the block waits for its scan. If that fails, or finds more than reads, a suspended block is
+    /// lost, and a commit that was in flight stays unknown.
     pub(super) fn review_block_reads(&mut self, step: &mut Step<'_>) -> bool {
-        if !self.block_reads.were_rolled_back
-            || self.block != Block::Begun
-            || !self.holds(Rule::ScanBeforeResume)
-        {
+        let is_suspended = self.block_reads.were_rolled_back
+            && self.block == Block::Begun
+            && self.holds(Rule::ScanBeforeResume);
+        let has_sent_commit = self.request.attempt == Attempt::CommitInDoubt;
+        if !is_suspended && !has_sent_commit {
             return true;
         }
         let is_scanned = self.last_statement.is_none_or(|scan| step.database.last_finished_scan() > scan);
@@ -59,10 +64,14 @@ impl Session {
             return false;
         }
         let uses = std::mem::take(&mut self.block_reads).uses;
-        if !is_scanned || step.database.findings.reach_of(uses).deeds.has(Deeds::WRITES) {
-            self.block = Block::Lost;
+        let may_have_notified = !is_scanned || step.database.findings.reach_of(uses).deeds.has(Deeds::WRITES);
+        match (may_have_notified, has_sent_commit) {
+            (true, true) => self.end(&Failure::OutcomeUnknown, step),
+            (true, false) => self.block = Block::Lost,
+            (false, true) => self.request.attempt = Attempt::First,
+            (false, false) => {}
         }
-        true
+        !self.is_closed()
     }
 
     /// Call this at the end of a request, before the session takes its new `status`.

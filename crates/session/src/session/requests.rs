@@ -103,8 +103,9 @@ impl Session {
             route
         } else {
             let inbox = std::mem::take(&mut self.inbox);
-            let body = &inbox.unsent()[HEADER..count];
-            let route = self.note_message(header.tag, body, count == header.size, step);
+            let (start, following) = inbox.unsent().split_at(count);
+            let following = (count == header.size).then_some(following);
+            let route = self.note_message(header.tag, &start[HEADER..], following, step);
             self.inbox = inbox;
             route.ok_or(Failure::InvalidFormat)?
         };
@@ -174,7 +175,7 @@ impl Session {
         if self.must_reopen_block && self.exchange.is_none() {
             self.reopen_block(step);
         }
-        if self.exchange.is_some() {
+        if self.exchange.is_some() || self.is_closed() {
             return Some(Route::Wait);
         }
         self.held_since = None;
@@ -225,8 +226,15 @@ impl Session {
         self.request.unanswered.extend((0..internal::MESSAGES).map(|_| Unanswered::Own));
     }
 
-    /// `body` is only the start of a message that is not `whole`. Returns `None` if it is malformed.
-    fn note_message(&mut self, tag: u8, body: &[u8], whole: bool, step: &mut Step<'_>) -> Option<Route> {
+    /// `following` are the client's bytes behind the message, or `None` if `body` is only its start. Returns `None` if
+    /// it is malformed.
+    fn note_message(
+        &mut self,
+        tag: u8,
+        body: &[u8],
+        following: Option<&[u8]>,
+        step: &mut Step<'_>,
+    ) -> Option<Route> {
         if self.request.is_converted {
             self.request.pass_commit_point(Rule::WriteIsUnknown, self.config.rules);
             self.request.unanswered.push_back(Unanswered::Query);
@@ -238,7 +246,7 @@ impl Session {
         self.is_block_doubtful |= matches!(tag, frontend::QUERY | frontend::FUNCTION_CALL)
             && self.request.does_work
             && !self.request.effects.in_block;
-        let mut fields = Fields(body);
+        let (mut fields, whole) = (Fields(body), following.is_some());
         let message = match tag {
             frontend::QUERY => self.note_query(if whole { Some(fields.string()?) } else { None }, step),
             frontend::PARSE => {
@@ -247,7 +255,7 @@ impl Session {
                 self.note_parse(name, text, if whole { fields.0 } else { NO_TYPES }, step)
             }
             frontend::BIND => self.note_bind(fields.name()?, fields.name()?, fields, step),
-            frontend::EXECUTE => self.note_execute(fields.name()?, step),
+            frontend::EXECUTE => self.note_execute(fields.name()?, following.unwrap_or_default(), step),
             frontend::DESCRIBE => self.note_describe(fields.u8()?, fields.name()?, step),
             frontend::CLOSE => Some(self.note_close(fields.u8()?, fields.name()?)),
             frontend::FUNCTION_CALL => {
@@ -256,6 +264,7 @@ impl Session {
                 self.note_execution(&call, step).then_some(Unanswered::FunctionCall)
             }
             _ => {
+                self.ask_for_early_ticket(step);
                 (!self.request.effects.commits_at_end || self.ensure_ticket(step)).then_some(Unanswered::Sync)
             }
         };
@@ -297,7 +306,12 @@ impl Session {
         let statement = self.classify(text);
         // What a Query does to the transaction of earlier messages depends on the server's version.
         let is_alone = !self.request.does_work;
-        if is_alone && !self.ensure_ticket_for(&statement, step) || !self.note_execution(&statement, step) {
+        if is_alone && matches!(statement.kind, Kind::Control | Kind::Read | Kind::Write) {
+            self.ask_for_early_ticket(step);
+        }
+        if is_alone && !self.ensure_ticket_for(&statement, true, step)
+            || !self.note_execution(&statement, step)
+        {
             return None;
         }
         let request = &self.request;
@@ -372,7 +386,12 @@ impl Session {
         Some(Unanswered::Bind)
     }
 
-    fn note_execute(&mut self, portal: &[u8], step: &mut Step<'_>) -> Option<Unanswered> {
+    fn note_execute(
+        &mut self,
+        portal: &[u8],
+        mut following: &[u8],
+        step: &mut Step<'_>,
+    ) -> Option<Unanswered> {
         let parsed = self.prepared.portal(portal).cloned();
         // The portal is a cursor, or it has outlived an error.
         let unknown = Statement {
@@ -382,7 +401,8 @@ impl Session {
             ..Statement::plain(Kind::Opaque)
         };
         let statement = parsed.as_ref().map_or(&unknown, |parsed| &*parsed.statement);
-        if !self.ensure_ticket_for(statement, step) || !self.note_execution(statement, step) {
+        let is_last = message::take_message(&mut following).is_some_and(|(tag, _)| tag == frontend::SYNC);
+        if !self.ensure_ticket_for(statement, is_last, step) || !self.note_execution(statement, step) {
             return None;
         }
         if let Some(parsed) = parsed.as_ref().filter(|_| self.is_first_begin(statement)) {

@@ -37,9 +37,9 @@ impl Session {
         let request_follows = self.can_follow_reset(login, step);
         let Link::Restoring(Login { residue, .. }) = &mut self.link else { return false };
         let Residue { is_spoiled, reviewed, .. } = *residue;
-        let Residue { statements, ticket_query, .. } =
+        let Residue { statements, ticket_queries, .. } =
             if is_spoiled { Residue::default() } else { std::mem::take(residue) };
-        *residue = Residue { statements, ticket_query, reviewed, was_used: true, ..Residue::default() };
+        *residue = Residue { statements, ticket_queries, reviewed, was_used: true, ..Residue::default() };
         if request_follows && !is_spoiled {
             let messages = internal::reset_in_pipeline(
                 &mut step.output.to_server,

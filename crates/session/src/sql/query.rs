@@ -57,6 +57,7 @@ pub(super) fn classify(tokens: Lexer<'_>, found: &mut Statement) -> Option<Kind>
         follows_verb = is_verb;
     }
     found.usage.only_calls = calls && !writes && !found.dirties && found.usage.deeds == Deeds::NONE;
+    found.usage.modifies |= modifies;
     writes |= calls;
     found.dirties |= writes && names_settings;
     found.usage.deeds |= Deeds::LOWERS_DURABILITY.only_if(modifies && names_settings);

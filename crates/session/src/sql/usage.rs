@@ -55,6 +55,8 @@ pub struct Usage {
     pub(crate) only_calls: bool,
     /// It is one `CALL`, and only its procedure or a function can change the session.
     pub(crate) is_plain_call: bool,
+    /// It has an `INSERT`, `UPDATE`, `DELETE` or `MERGE`.
+    pub(crate) modifies: bool,
     /// It is an `INSERT`, or calls `nextval`.
     pub(crate) advances_sequence: bool,
     /// It calls `lastval` or `currval`.

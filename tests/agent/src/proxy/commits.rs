@@ -42,13 +42,18 @@ pub(super) async fn a_commit_outlives_its_primary(cluster: &ProxiedCluster) -> R
     for client in [&simple, &extended, &unresolved] {
         client.batch_execute(WAIT_FOR_REPLAY).await?;
     }
+    // The ticket of this block is read with its write, and its `COMMIT` waits for no other.
+    let early = cluster.client().await?;
+    early.batch_execute(WAIT_FOR_REPLAY).await?;
+    early.batch_execute("BEGIN").await?;
+    early.execute("INSERT INTO rows VALUES ($1)", &[&8]).await?;
     let mut mixed = RawClient::logged_in(cluster, cluster.proxy(0).address, Security::Plain).await?;
     mixed.run(WAIT_FOR_REPLAY).await?;
     let (block, single) = (begin_slow(cluster, 5).await?, cluster.client().await?);
     let standby = Session::open(&cluster.member("pg-1").layout, LONG_TIMEOUT).await?;
     standby.batch("pause", "SELECT pg_wal_replay_pause()").await?;
     let kill = async {
-        wait_for_waits(&admin, "SyncRep", 5).await?;
+        wait_for_waits(&admin, "SyncRep", 6).await?;
         wait_for_waits(&admin, "relation", 2).await?;
         let flushed = "SELECT bool_and(flush_lsn >= pg_current_wal_flush_lsn()) FROM pg_stat_replication";
         eventually("the standby has the commits", async || Ok(admin.text(flushed).await? == "t")).await?;
@@ -63,13 +68,14 @@ pub(super) async fn a_commit_outlives_its_primary(cluster: &ProxiedCluster) -> R
         async { sqlstate(block.batch_execute("COMMIT").await.map_err(Into::into)) },
         single.text("INSERT INTO slow VALUES (6) RETURNING x"),
         insert_before_a_query(mixed),
+        async { Ok(early.execute("COMMIT", &[]).await?.to_string()) },
         async { kill.await.map(|()| String::new()) },
     )?;
-    let outcomes = <[String; 8]>::from(outcomes);
-    ensure!(outcomes == ["COMMIT", "2", "1", "08007", "40001", "6", "08007", ""], "{outcomes:?}");
-    for client in [simple, extended, block, single] {
+    let outcomes = <[String; 9]>::from(outcomes);
+    ensure!(outcomes == ["COMMIT", "2", "1", "08007", "40001", "6", "08007", "0", ""], "{outcomes:?}");
+    for client in [simple, extended, block, single, early] {
         let rows = client.text(ROWS).await?;
-        ensure!(rows == "1,2,3,4,6,7", "{rows}");
+        ensure!(rows == "1,2,3,4,6,7,8", "{rows}");
     }
     ensure!(psql.line("SHOW synchronous_commit").await? == "remote_apply");
     Ok(())

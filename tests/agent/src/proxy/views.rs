@@ -9,6 +9,9 @@ use super::fixture::{ProxiedCluster, eventually};
 const TENANT: &str = "SELECT concat(current_setting('app.tenant', true))";
 const ENTERING: &str = "CREATE VIEW entering AS SELECT set_config('app.tenant', 'a', false)";
 const LATE: &str = "CREATE VIEW late AS SELECT set_config('app.tenant', 'late', false)";
+const VISITING: &str = "CREATE TABLE visits (x int);
+    CREATE FUNCTION visit() RETURNS int LANGUAGE sql AS 'INSERT INTO visits VALUES (1) RETURNING x';
+    CREATE VIEW visiting AS SELECT visit()";
 const HERALD: &str =
     "CREATE TABLE gate (); CREATE VIEW herald AS SELECT pg_notify('news', '')::text FROM gate";
 
@@ -32,6 +35,15 @@ pub(super) async fn their_effects_are_neither_lost_nor_shared(cluster: &ProxiedC
     ensure!(first.text(TENANT).await? == "a", "the setting is lost in the pool");
     carried.batch_execute("TABLE entering").await?;
     carried.batch_execute("SELECT 1").await?;
+
+    // No scan has found that this view writes, so the guard stops each `COMMIT`, and the proxy sends it again.
+    let (mut simple, mut extended) = (cluster.session(0, &[]).await?, cluster.session(0, &[]).await?);
+    owner.batch_execute(VISITING).await?;
+    for sql in ["BEGIN", "TABLE visiting", "COMMIT"] {
+        simple.run(sql).await?;
+        extended.bind(sql, &[]).await?;
+    }
+    ensure!(owner.text("SELECT count(*) FROM visits").await? == "2", "a write by a view is lost");
 
     // Only the scan on the next primary finds this view, so the proxy cannot know whether its read has notified.
     let herald = cluster.client().await?;

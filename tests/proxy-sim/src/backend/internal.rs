@@ -17,6 +17,8 @@ pub enum Internal {
     Set,
     ReadOnly,
     Ticket,
+    EarlyTicket,
+    Guard,
 }
 
 impl Internal {
@@ -27,6 +29,8 @@ impl Internal {
             (internal::HAS_ONLY_READ, Self::HasOnlyRead),
             (functions::SCAN, Self::Scan),
             (internal::TICKET, Self::Ticket),
+            (internal::EARLY_TICKET, Self::EarlyTicket),
+            (internal::GUARD, Self::Guard),
             (internal::SET, Self::Set),
             (internal::READ_ONLY, Self::ReadOnly),
         ];
@@ -35,10 +39,10 @@ impl Internal {
 
     pub(super) fn columns(self) -> usize {
         match self {
-            Self::Census => 3,
+            Self::Census | Self::EarlyTicket => 3,
             Self::Ticket | Self::BeforeScan => 4,
             Self::Scan => 6,
-            Self::Set | Self::ReadOnly | Self::HasOnlyRead => 1,
+            Self::Set | Self::ReadOnly | Self::HasOnlyRead | Self::Guard => 1,
         }
     }
 }
@@ -103,20 +107,19 @@ impl Backend {
                 }
                 vec![row([value(1)])]
             }
-            Internal::Ticket => {
+            Internal::Ticket | Internal::EarlyTicket => {
                 let xid = self.xid(store).map_or_default(|xid| xid.to_string());
                 let position = format!("0/{:X}", store.log.end());
                 self.ticket_lacks_id = xid.is_empty();
                 if store.logs_late {
                     store.log.add_other_record();
                 }
-                vec![row([
-                    &xid,
-                    &position,
-                    if store.durability == Durability::Lowered { "off" } else { "on" },
-                    "",
-                ])]
+                let durability = if store.durability == Durability::Lowered { "off" } else { "on" };
+                let mut ticket = row([&xid, &position, durability, ""]);
+                ticket.truncate(internal.columns());
+                vec![ticket]
             }
+            Internal::Guard => vec![row([""])],
             Internal::ReadOnly => {
                 self.now.read_only = true;
                 vec![row(["on"])]

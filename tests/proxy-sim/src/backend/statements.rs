@@ -72,6 +72,9 @@ impl Backend {
         if !is_instant && !is_one_of_several && std::mem::take(&mut self.cancelled) {
             return Err("57014");
         }
+        if *sql == Sql::Internal(Internal::Guard) && self.xid(store).is_some() {
+            return Err("42704");
+        }
         let parameter = values.first().map_or("", String::as_str);
         Ok(match sql {
             Sql::Constant(number) => single(number),
@@ -173,6 +176,8 @@ impl Backend {
             Sql::RollbackTo => {
                 self.now = self.begin().savepoints.last().ok_or("3B001")?.clone();
                 self.begin().failed = false;
+                // If a query of the proxy has failed, its portal is newer than the savepoint.
+                self.portals.retain(|name, _| name.as_bytes() != session::internal::NAME);
                 "ROLLBACK"
             }
             _ => return Ok(None),

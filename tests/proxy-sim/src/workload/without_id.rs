@@ -28,6 +28,15 @@ impl Writer {
         self.end_batch();
     }
 
+    /// The setting makes the block more than reads, so its commit waits for a ticket.
+    pub(super) fn read_without_guard(&mut self, view: &str) {
+        self.control("BEGIN");
+        self.control("SET LOCAL work_mem = '3MB'");
+        self.statement(view);
+        self.control("COMMIT");
+        self.end_batch();
+    }
+
     /// The last block only reads, so its commit must not inherit the doubt of those before.
     pub(super) fn notifications(&mut self) {
         self.statement("NOTIFY news");

@@ -219,11 +219,37 @@ fn the_setting_of_a_view_is_carried() {
 
 #[test]
 fn a_commit_without_an_id_succeeds_only_if_its_run_has_ended() {
-    story(&["BEGIN", sql::COUNT], Moment::Committing, &["COMMIT", "SELECT 7"]).expect_carried(&[], &[]);
+    let local = "SET LOCAL work_mem = '9MB'";
+    story(&["BEGIN", local, sql::COUNT], Moment::Committing, &["COMMIT", "SELECT 7"])
+        .expect_carried(&[], &[]);
     for mishap in [Mishap::Reset, Mishap::NoLeader] {
-        let commit = story(&["BEGIN", sql::NOTIFYING_VIEW], Moment::Committing, &["COMMIT"]);
+        let commit = story(&["BEGIN", local, sql::NOTIFYING_VIEW], Moment::Committing, &["COMMIT"]);
         commit.with_new_views().with(&[mishap]).expect(&["08007"], &[]);
     }
+}
+
+#[test]
+fn a_guarded_commit_in_flight_gets_40001_unless_a_view_may_have_notified() {
+    let commit = |read, moment| story(&["BEGIN", read], moment, &["COMMIT", "SELECT 7"]).with_new_views();
+    for moment in [Moment::Sending, Moment::Committing, Moment::Committed] {
+        commit(sql::COUNT, moment).expect_carried(&["40001"], &[]);
+    }
+    commit(sql::WRITING_VIEW, Moment::Sending).expect_carried(&["40001"], &[]);
+    commit(sql::WRITING_VIEW, Moment::Committing).expect_carried(&["40001"], &[]);
+    commit(sql::WRITING_VIEW, Moment::Committed).expect_carried(&[], &[0]);
+    for mishap in [Mishap::Crash, Mishap::Reset, Mishap::NoLeader, Mishap::RefusedLogin] {
+        commit(sql::NOTIFYING_VIEW, Moment::Committed)
+            .with(&[mishap])
+            .expect(&["08007"], &[VIEWS_NOTIFICATION]);
+    }
+}
+
+#[test]
+fn a_commit_with_an_early_ticket_gets_its_outcome() {
+    let at = |moment| story(&["BEGIN", &insert(1), "SELECT 7"], moment, &["COMMIT", &insert(2)]);
+    at(Moment::Sending).expect_carried(&["40001"], &[2]);
+    at(Moment::Committed).expect_carried(&[], &[1, 2]);
+    at(Moment::Committed).with(&[Mishap::CrashLosingCommits]).expect_carried(&["40001"], &[2]);
 }
 
 #[test]

@@ -7,6 +7,7 @@ use proxy_sim::client::Client;
 use proxy_sim::protocol::{Framer, Message, list};
 use proxy_sim::sql::{self, insert};
 use proxy_sim::workload::unnamed;
+use session::verdict::Verdict;
 use session::{Action, Config, Database, Input, Login, Output, Phase, Primary, Rules, RunId, Session};
 
 /// pgbench's ways to send a statement.
@@ -166,4 +167,16 @@ fn a_write_by_an_unknown_view_commits_behind_its_ticket() {
         assert_eq!(wire.run(&["BEGIN", sql::WRITING_VIEW, "COMMIT"], protocol), 1);
         assert_eq!(wire.store.ledger, [0, 0]);
     }
+}
+
+#[test]
+fn a_commit_that_has_not_waited_gets_all_its_answers_from_the_verdict() {
+    let (mut wire, mut client) = (Wire::new(false), Client::default());
+    wire.run(&["BEGIN", &insert(1)], Protocol::Extended);
+    client.send(&[unnamed("COMMIT", &[]), vec![Message::sync()]].concat(), &[]);
+    for input in [Input::Client(&client.unsent), Input::ServerClosed, Input::Verdict(Verdict::Committed)] {
+        wire.step(input);
+    }
+    client.receive(&wire.output.to_client);
+    assert_eq!(list(&client.answers), "1[] 2[] n[] C[COMMIT] Z[I]");
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use proxy_sim::client::{Client, Step};
 use proxy_sim::protocol::{Framer, Message};
-use session::verdict::Term;
+use session::verdict::{Term, Verdict};
 use session::{
     Action, Config, Database, Input, Login, Occurrence, Output, Phase, Primary, Rules, RunId, Session,
 };
@@ -137,6 +137,8 @@ impl<'a, S: Server> Relay<'a, S> {
                     let login = kept.unwrap_or_else(|| Login::new(run, self.server.connect()));
                     self.step(Input::Attached(login));
                 }
+                // The server does not get the request during which it is lost.
+                Action::Judge(_) => self.step(Input::Verdict(Verdict::NotCommitted)),
                 Action::Detach => self.is_server_busy = false,
                 Action::Close => self.is_closed = true,
                 Action::Report(Occurrence::Carried) => self.carried += 1,

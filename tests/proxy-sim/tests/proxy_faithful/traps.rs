@@ -184,6 +184,39 @@ fn triggers(trial: &mut Trial) {
     trial.expect_carried(&["INSERT INTO visits VALUES (7)", "SHOW app.last"]);
 }
 
+/// The queries for tickets take no snapshot too early, and change no setting that the block can see.
+fn blocks(trial: &mut Trial) {
+    const WRITE: &str = "INSERT INTO entries VALUES (1)";
+    const UNCHANGED: &str = "SELECT 1 / (current_setting('client_min_messages') = 'error')::int";
+    trial.real.administer("CREATE TABLE entries (n int)");
+    trial.expect_carried(&[
+        WRITE,
+        "BEGIN",
+        "NOTIFY news",
+        "LOCK entries",
+        "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+        "COMMIT",
+    ]);
+    trial.expect_carried(&[
+        "BEGIN",
+        WRITE,
+        "COMMIT AND CHAIN",
+        "SET TRANSACTION ISOLATION LEVEL SERIALIZABLE",
+        "COMMIT",
+    ]);
+    trial.expect_carried(&[
+        "SET client_min_messages = error",
+        "BEGIN",
+        "SAVEPOINT s",
+        WRITE,
+        UNCHANGED,
+        "ROLLBACK TO s",
+        "COMMIT",
+        UNCHANGED,
+    ]);
+    trial.expect_carried(&["BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE", "SELECT 1", "COMMIT"]);
+}
+
 fn encodings(trial: &mut Trial) {
     trial.real.administer("CREATE ROLE \"é\"; CREATE ROLE \"表\"");
     // In SJIS, the second byte of this character is a backslash.
@@ -233,7 +266,7 @@ END $do$";
 fn hostile_search_path(trial: &mut Trial) {
     trial.real.administer(&NAMESAKES.replace(
         "QUERIES",
-        &[internal::CENSUS, internal::SET, internal::READ_ONLY, functions::SCAN].concat(),
+        &[internal::CENSUS, internal::SET, internal::READ_ONLY, internal::TICKET, functions::SCAN].concat(),
     ));
     let script = [
         "SET app.tenant = 'a'",
@@ -244,6 +277,9 @@ fn hostile_search_path(trial: &mut Trial) {
         "EXECUTE p",
         ROLES,
         SETTINGS,
+        "BEGIN",
+        "SELECT 1",
+        "COMMIT",
     ];
     trial.real.administer("GRANT USAGE ON SCHEMA hostile TO PUBLIC");
     trial.expect_carried(&[&["SET search_path = hostile, pg_catalog"], &script[..]].concat());
@@ -263,7 +299,7 @@ fn hostile_search_path(trial: &mut Trial) {
 #[ignore = "needs PostgreSQL: cargo xtask test postgres"]
 fn proxy_sessions_keep_difficult_state_on_a_real_server() {
     let mut trial = Trial { real: Real::start(), failures: Vec::new() };
-    for part in [settings, roles, objects, triggers, encodings, hostile_search_path] {
+    for part in [settings, roles, objects, triggers, blocks, encodings, hostile_search_path] {
         part(&mut trial);
     }
     assert!(trial.failures.is_empty(), "{}", trial.failures.join("\n"));
