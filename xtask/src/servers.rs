@@ -12,10 +12,12 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use rustix::mount::{MountFlags, UnmountFlags, mount, mount_bind_recursive, unmount};
 use rustix::process::{Pid, WaitOptions, pivot_root};
+use throttle::delay_line::{DelayLine, Packets};
 
 use crate::cache::{Cache, Key};
 use crate::{checkout, command, conda, images, packages};
@@ -47,6 +49,11 @@ pub(crate) const SOURCE_ROOT: &str = "MATRIARCH_SOURCE_ROOT";
 pub(crate) const REGRESSION_TESTS: &str = "MATRIARCH_REGRESSION_TESTS";
 /// This environment variable names a directory for the servers' data, which are otherwise in memory.
 pub(crate) const DISK: &str = "MATRIARCH_DISK";
+
+/// This environment variable delays the packets to the servers of `bench proxy` by so many milliseconds.
+pub(crate) const DELAY: &str = "MATRIARCH_DELAY";
+/// The members of that benchmark's cluster. Its proxies and PgBouncer have higher addresses.
+const DELAYED: Packets<'static> = Packets::ToLoopback { network: "127.1.98.0/28", port: 5432 };
 
 /// This environment variable tells the backup tests where the machine's `/usr` is, because the images lack `strace`.
 const HOST_PROGRAMS: &str = "MATRIARCH_HOST_PROGRAMS";
@@ -194,6 +201,13 @@ pub(crate) struct Arguments {
 pub(crate) fn run(inside: &Arguments) -> Result<ExitCode> {
     ensure!(std::process::id() == 1, "only the first process of new namespaces may mount anything");
     command::output(&mut command::command("ip", ["link", "set", "lo", "up"]))?;
+    if let Ok(milliseconds) = std::env::var(DELAY) {
+        let delay = Duration::from_millis(milliseconds.parse().context("the delay is no whole number")?);
+        let line = DelayLine::open(DELAYED)?;
+        std::thread::spawn(move || {
+            line.run(delay, || true).inspect_err(|error| eprintln!("error: {error:#}"))
+        });
+    }
     // Mount the root on itself, because `pivot_root` needs a mount point. `chroot` would not work: some
     // tests create user namespaces, and the kernel refuses that after a `chroot`.
     mount_bind_recursive(&inside.root, &inside.root).context("mounting the root file system")?;

@@ -2,6 +2,10 @@
 //!
 //! The process runs in short bursts. After each burst, SIGSTOP pauses the process for the time that a slow
 //! disk would have needed for the burst's I/O.
+//!
+//! [`delay_line`] simulates a slow network.
+
+pub mod delay_line;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -27,6 +27,8 @@ pub(super) fn run(arguments: &[String]) -> Result<ExitCode> {
     })?;
     fs_err::copy(images::released_proxy()?, root.join("opt/proxy"))?;
     let mut runner = ServerRoot { major: DEFAULT_MAJOR, root }.runner()?;
+    // Only root can delay packets, and the benchmark's program runs as `postgres`.
+    runner.envs(super::values_of(arguments, "--delay").pop().map(|delay| (servers::DELAY, delay)));
     // The agents take no part in a transaction, so they need no optimisation.
     runner.arg(workspace::program("matriarch-agent-tests", "dev")?.get_program());
     super::run_program(

@@ -41,6 +41,9 @@ struct Arguments {
     /// Measures the default configuration instead: with tickets, and with a synchronous standby.
     #[arg(long)]
     defaults: bool,
+    /// Adds this many milliseconds to each round trip to PostgreSQL, also to the standby's.
+    #[arg(long, value_name = "MILLISECONDS")]
+    delay: Option<u16>,
     /// Runs only the cases whose names contain one of these texts.
     only: Vec<String>,
 }
@@ -63,6 +66,7 @@ pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse_from(std::env::args_os().skip(1));
     crate::suite::runtime().block_on(async {
         let binaries = postgres_binaries();
+        // `cargo xtask` delays the packets to the members of this network.
         let mut cluster = ProxiedCluster::new(98, &binaries).await;
         cluster.program = Some(arguments.proxy.clone());
         let Err(error) = run(&cluster, &binaries, &arguments).await else { return ExitCode::SUCCESS };
@@ -96,7 +100,8 @@ async fn run(cluster: &ProxiedCluster, binaries: &Binaries, arguments: &Argument
         let proxy = cluster.start_proxy(number, &flags).await?;
         routes.push(Route { address: proxy.address, pid: Some(proxy.process.lock().unwrap().id()) });
     }
-    println!("{}, mode {}; medians of {} runs, in µs\n", bouncer.version, arguments.mode, arguments.reps);
+    let (mode, reps, delay) = (&arguments.mode, arguments.reps, arguments.delay.unwrap_or(0));
+    println!("{}, mode {mode}, {delay} ms of delay; medians of {reps} runs, in µs\n", bouncer.version);
     let cases = if arguments.defaults {
         routes.remove(2);
         println!(

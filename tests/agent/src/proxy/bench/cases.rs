@@ -25,6 +25,8 @@ pub(super) const DEFAULT_OBJECTS: &str =
 const LOCK: &str = "BEGIN; LOCK accounts, events";
 const READ: &str = "\\set id random(1, 10000)\nSELECT note FROM accounts WHERE id = :id";
 const WRITE: &str = "\\set id random(1, 10000)\nINSERT INTO events VALUES (:id)";
+const READING_BLOCK: &str =
+    "\\set id random(1, 10000)\nBEGIN;\nSELECT note FROM accounts WHERE id = :id;\nCOMMIT";
 /// A multiple of each number of clients.
 const TRANSACTIONS: u32 = 8000;
 
@@ -34,7 +36,9 @@ enum Work {
         options: Vec<String>,
     },
     /// pgbench's own transaction.
-    Standard,
+    Standard {
+        protocol: &'static str,
+    },
     CopyOut,
     CopyIn,
 }
@@ -86,7 +90,7 @@ pub(super) fn all() -> Vec<Case> {
     all
 }
 
-/// For the default configuration. All use TLS and simple queries.
+/// For the default configuration. All use TLS, and simple queries unless their name has another protocol.
 pub(super) fn defaults() -> Vec<Case> {
     let case = |name: &str, clients, transactions, work| Case {
         name: name.to_owned(),
@@ -107,12 +111,26 @@ pub(super) fn defaults() -> Vec<Case> {
         )
     };
     let functions = (0..20).map(|part| (part * 1000..(part + 1) * 1000).map(function).collect()).collect();
-    vec![
-        case("pgbench's standard transaction, 16 clients", 16, 2400, Work::Standard),
+    let mut cases = Vec::new();
+    for protocol in ["simple", "extended", "prepared"] {
+        let reading =
+            Work::Pgbench { script: READING_BLOCK, options: vec![format!("--protocol={protocol}")] };
+        cases.extend([
+            case(
+                &format!("pgbench's standard transaction, {protocol}, 16 clients"),
+                16,
+                2400,
+                Work::Standard { protocol },
+            ),
+            case(&format!("BEGIN; SELECT; COMMIT, {protocol}, 16 clients"), 16, TRANSACTIONS, reading),
+        ]);
+    }
+    cases.extend([
         case("one insert, 16 clients", 16, 12_000, script(WRITE)),
         case("empty CALL, 1 client", 1, 1000, script(call)),
         Case { preparation: functions, ..case("empty CALL beside 20 000 functions", 1, 1000, script(call)) },
-    ]
+    ]);
+    cases
 }
 
 pub(super) async fn make_pgbench_tables(binaries: &Binaries, server: SocketAddr) -> Result<()> {
@@ -133,7 +151,7 @@ impl Case {
     pub(super) fn start(&self, binaries: &Binaries, directory: &Path, to: SocketAddr) -> Result<Child> {
         let (file, count) = (directory.join("input"), self.transactions);
         let mut command = Command::new(binaries.program(match self.work {
-            Work::Pgbench { .. } | Work::Standard => "pgbench",
+            Work::Pgbench { .. } | Work::Standard { .. } => "pgbench",
             Work::CopyOut | Work::CopyIn => "psql",
         }));
         match &self.work {
@@ -143,9 +161,10 @@ impl Case {
                 command.arg(format!("--client={}", self.clients));
                 command.arg(format!("--transactions={}", count / self.clients));
             }
-            Work::Standard => {
+            Work::Standard { protocol } => {
                 command.args([
                     "--no-vacuum".to_owned(),
+                    format!("--protocol={protocol}"),
                     format!("--client={}", self.clients),
                     format!("--transactions={}", count / self.clients),
                 ]);
