@@ -897,6 +897,33 @@ spec:
                         maximum: 32.0
                         minimum: 1.0
                         type: integer
+                      rehearsal:
+                        description: |-
+                          The `status.restored.proof` of an earlier restore with the same source and target. This one then takes the same
+                          backup to the same position, and does not verify it again. Any other proof is ignored. `restore --in-place` sets it.
+                        properties:
+                          backup:
+                            description: The backup's name in the repository.
+                            maxLength: 63
+                            type: string
+                          lsn:
+                            description: Where the data ends in the write-ahead log.
+                            maxLength: 17
+                            type: string
+                          request:
+                            description: A digest of the source, the target and the image's collation libraries.
+                            maxLength: 64
+                            type: string
+                          timeline:
+                            description: The timeline that was followed.
+                            minimum: 1.0
+                            type: integer
+                        required:
+                        - backup
+                        - lsn
+                        - request
+                        - timeline
+                        type: object
                       repository:
                         description: |-
                           Name of the repository. With `cluster`, it is one of that cluster's repositories, by default the
@@ -5224,6 +5251,31 @@ spec:
                     description: The WAL segment at which the restore ended, if the archive lacks it although it has a few later ones.
                     maxLength: 24
                     type: string
+                  proof:
+                    description: Set if the restore has reached its target without a doubt, and has itself verified the data.
+                    properties:
+                      backup:
+                        description: The backup's name in the repository.
+                        maxLength: 63
+                        type: string
+                      lsn:
+                        description: Where the data ends in the write-ahead log.
+                        maxLength: 17
+                        type: string
+                      request:
+                        description: A digest of the source, the target and the image's collation libraries.
+                        maxLength: 64
+                        type: string
+                      timeline:
+                        description: The timeline that was followed.
+                        minimum: 1.0
+                        type: integer
+                    required:
+                    - backup
+                    - lsn
+                    - request
+                    - timeline
+                    type: object
                   secondsBeforeTarget:
                     description: 'If `end` is `BeforeTarget`: by how many seconds the data ends before the target time.'
                     format: int64
@@ -5239,6 +5291,9 @@ spec:
                       type: string
                     maxItems: 10
                     type: array
+                  verifiedInRehearsal:
+                    description: Whether the data was not verified again, because it is that of `bootstrap.restore.rehearsal`.
+                    type: boolean
                 required:
                 - lsn
                 type: object
