@@ -37,7 +37,8 @@ impl std::fmt::Display for AgentRevision {
 
 /// The fields of the spec that the previous agent would ignore. Setting one replaces the members, so none has a
 /// default in the schema. A new value of an old field is written as `backup.from: standby`.
-pub const NEW_FIELDS: &[&str] = &["bootstrap.import.acceptMissingWrites", "bootstrap.import.trustRoles"];
+pub const NEW_FIELDS: &[&str] =
+    &["bootstrap.import.acceptMissingWrites", "bootstrap.import.trustRoles", "bootstrap.restore.rehearsal"];
 
 /// Whether `spec` sets one of [`NEW_FIELDS`].
 pub fn has_new_field(spec: &PostgresClusterSpec) -> bool {
