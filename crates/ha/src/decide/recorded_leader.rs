@@ -264,7 +264,10 @@ fn start_primary(ctx: &mut DecisionContext<'_>) {
 fn record_clean_stop(ctx: &mut DecisionContext<'_>, since: crate::types::Instant) {
     let said = ctx.record().leader.as_ref().is_none_or(|leader| leader.stopped);
     let alone = ctx.record().current_electorate().is_none_or(|newest| newest.members.is_empty());
-    let due = if alone || ctx.view.is_cluster_ending() { since } else { since.after(ELECTION_GRACE) };
+    // A peer that has ended earlier may have a new pod by now, which needs to hear this member's position.
+    let all_end_now = ctx.view.is_cluster_ending()
+        && ctx.view.peers.values().all(|peer| peer.announcement.passive || ctx.is_fresh(peer));
+    let due = if alone || all_end_now { since } else { since.after(ELECTION_GRACE) };
     if said || !ctx.names_this_life() {
         ctx.wait_for(Awaited::EndOfPod);
     } else if ctx.now >= due && ctx.may_swap() {

@@ -43,6 +43,8 @@ fn a_stopped_leader_waits_for_an_election_only_if_a_peer_may_stay() {
     assert!(!records_stop(&stopped_leader(record(), [true, false])));
     let mut view = stopped_leader(record(), [true, true]);
     assert!(records_stop(&view));
+    view.peers.get_mut(&id(2).name).unwrap().heard_at = NOW.before(Duration::from_secs(5));
+    assert!(!records_stop(&view), "a new pod may have replaced that of pg-2");
     view.peers.remove(&id(2).name);
     assert!(!records_stop(&view), "nothing is known of pg-2");
 }
