@@ -220,6 +220,24 @@ fn a_built_in_function_counts_wherever_an_expression_is_stored() {
 
 #[test]
 #[ignore = "needs PostgreSQL: cargo xtask test postgres"]
+fn a_view_that_takes_a_transaction_id_counts_as_a_write() {
+    let mut database = Database::create("ids");
+    for (query, deeds) in [
+        ("SELECT a FROM t FOR UPDATE", Deeds::WRITES),
+        ("SELECT a FROM (SELECT a FROM t FOR KEY SHARE) locked", Deeds::WRITES),
+        ("SELECT txid_current()", Deeds::WRITES),
+        ("SELECT pg_current_xact_id()", Deeds::WRITES),
+        ("SELECT a, txid_current_if_assigned() FROM t", CLEAN),
+    ] {
+        database.scan_after(&format!("CREATE VIEW v AS {query}"));
+        let found = ["TABLE v", "TABLE t"].map(|text| database.whole_reach(text).deeds);
+        assert_eq!(found, [deeds, CLEAN], "{query}");
+        database.owner.run("DROP VIEW v");
+    }
+}
+
+#[test]
+#[ignore = "needs PostgreSQL: cargo xtask test postgres"]
 fn only_a_write_that_can_notice_the_extended_protocol_needs_its_query() {
     let mut database = Database::create("protocols");
     let rule = |actions| format!("CREATE RULE u AS ON DELETE TO r DO ({actions})");

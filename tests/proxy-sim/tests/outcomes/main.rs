@@ -245,6 +245,13 @@ fn a_guarded_commit_in_flight_gets_40001_unless_a_view_may_have_notified() {
 }
 
 #[test]
+fn a_block_of_reads_whose_session_cannot_be_carried_gets_40001_for_its_commit() {
+    for state in ["LISTEN news", sql::LOCK, sql::LOAD] {
+        story(&[state, "BEGIN", sql::COUNT], Moment::Sending, &["COMMIT"]).expect(&["40001", "57P01"], &[]);
+    }
+}
+
+#[test]
 fn a_commit_with_an_early_ticket_gets_its_outcome() {
     let at = |moment| story(&["BEGIN", &insert(1), "SELECT 7"], moment, &["COMMIT", &insert(2)]);
     at(Moment::Sending).expect_carried(&["40001"], &[2]);

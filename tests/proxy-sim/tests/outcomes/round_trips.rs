@@ -163,10 +163,20 @@ fn a_write_by_an_unknown_view_commits_behind_its_ticket() {
     for protocol in [Protocol::Simple, Protocol::Extended] {
         let mut wire = Wire::new(false);
         assert_eq!(wire.run(&["BEGIN", sql::WRITING_VIEW, "COMMIT"], protocol), 2);
-        // The session has given up the guard, so that the server logs its error only once.
+        // The proxy has given up the guard, so that the server logs its error only once.
         assert_eq!(wire.run(&["BEGIN", sql::WRITING_VIEW, "COMMIT"], protocol), 1);
         assert_eq!(wire.store.ledger, [0, 0]);
     }
+}
+
+#[test]
+fn all_sessions_of_a_database_give_up_the_guard_until_its_catalog_changes() {
+    let mut first = Wire::new(false);
+    first.run(&["BEGIN", sql::WRITING_VIEW, "COMMIT"], Protocol::Simple);
+    let mut second = Wire { database: first.database, ..Wire::new(false) };
+    assert_eq!(second.run(&["BEGIN", sql::WRITING_VIEW, "COMMIT"], Protocol::Simple), 1);
+    second.run(&[sql::CREATE_FUNCTION], Protocol::Simple);
+    assert_eq!(second.run(&["BEGIN", sql::COUNT, "COMMIT"], Protocol::Simple), 0);
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(crate) enum Failover {
 }
 
 pub(crate) struct Relay<'a, S> {
-    server: &'a mut S,
+    pub(crate) server: &'a mut S,
     session: Session,
     database: Database,
     output: Output,

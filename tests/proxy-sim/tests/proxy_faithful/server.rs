@@ -165,6 +165,15 @@ impl Real {
         rows.map(|row| row.reader().values().remove(0)).collect()
     }
 
+    /// How many errors in the server's log contain `text`.
+    pub(crate) fn count_logged_errors(&self, text: &str) -> usize {
+        let log = std::fs::read(self.directory.path().join("log")).unwrap();
+        String::from_utf8_lossy(&log)
+            .lines()
+            .filter(|line| line.contains("ERROR:") && line.contains(text))
+            .count()
+    }
+
     pub(crate) fn disconnect(&mut self) {
         self.connection = None;
     }

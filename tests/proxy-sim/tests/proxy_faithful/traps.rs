@@ -1,12 +1,13 @@
 //! State that is easy to carry wrongly. Each script runs once on one connection, and once with a new run before
 //! every statement.
 
-use proxy_sim::client::Step;
+use proxy_sim::client::{Client, Step};
 use proxy_sim::protocol::{Message, list};
+use proxy_sim::workload::unnamed;
 use session::{functions, internal};
 
 use crate::relay::{Failover, Relay};
-use crate::server::Real;
+use crate::server::{Real, Server};
 
 /// Leaves out the settings that appear when a `DO` loads its language.
 const SETTINGS: &str = "SELECT name, pg_catalog.current_setting(name) FROM pg_catalog.pg_settings \
@@ -15,6 +16,10 @@ const ROLES: &str = "SELECT session_user, current_user";
 
 fn queries(texts: &[impl AsRef<[u8]>]) -> Vec<Step> {
     texts.iter().map(Step::query).collect()
+}
+
+fn extended(text: &str) -> Vec<Message> {
+    [unnamed(text, &[]), vec![Message::sync()]].concat()
 }
 
 /// Collects the failures, so that one run shows them all.
@@ -217,6 +222,55 @@ fn blocks(trial: &mut Trial) {
     trial.expect_carried(&["BEGIN ISOLATION LEVEL SERIALIZABLE READ ONLY DEFERRABLE", "SELECT 1", "COMMIT"]);
 }
 
+/// A view that is newer than the scan writes, so the guard stops the `COMMIT`. The client must notice nothing.
+fn guard(trial: &mut Trial) {
+    const ERROR: &str = "matriarch_proxy reads the id";
+    let real = &mut trial.real;
+    real.administer(
+        "CREATE TABLE marks (n int); \
+         CREATE FUNCTION mark() RETURNS int LANGUAGE sql AS 'INSERT INTO marks VALUES (1) RETURNING n'",
+    );
+    for (is_extended, exit_on_error) in [(false, "off"), (true, "off"), (false, "on"), (true, "on")] {
+        let set = format!("SET exit_on_error = {exit_on_error}");
+        let script = [set.as_str(), "BEGIN", "TABLE marking", "COMMIT", "SHOW exit_on_error", "TABLE marks"]
+            .map(|text| if is_extended { extended(text) } else { vec![Message::query(text)] });
+        let errors_before = real.count_logged_errors(ERROR);
+        let mut relay = Relay::new(&mut *real);
+        relay.server.administer("CREATE VIEW marking AS SELECT mark()");
+        for messages in &script {
+            relay.follow(&Step::send(messages.clone()), Failover::No);
+        }
+        let proxied = relay.client.answers;
+        assert_eq!(real.count_logged_errors(ERROR), errors_before + 1, "{set}: {}", list(&proxied));
+        assert_eq!(real.administer("DELETE FROM marks RETURNING n"), ["1"], "{set}: {}", list(&proxied));
+
+        let mut direct = Client::default();
+        real.connect();
+        for messages in &script {
+            direct.send(messages, &[]);
+            real.write(&std::mem::take(&mut direct.unsent));
+            while direct.is_waiting() {
+                direct.receive(&real.read());
+            }
+        }
+        assert_eq!(proxied, direct.answers, "{set}");
+        real.administer("DROP VIEW marking; DELETE FROM marks");
+    }
+}
+
+/// `pg_stat_activity` shows the query for an early ticket instead of the client's write, so that must explain itself.
+fn activity(trial: &mut Trial) {
+    let mut relay = Relay::new(&mut trial.real);
+    for text in ["BEGIN", "INSERT INTO entries VALUES (1)"] {
+        relay.follow(&Step::send(extended(text)), Failover::No);
+    }
+    let shown =
+        relay.server.administer("SELECT query FROM pg_stat_activity WHERE state = 'idle in transaction'");
+    if !shown.iter().any(|query| query.starts_with("/* matriarch_proxy")) {
+        trial.failures.push(format!("pg_stat_activity shows {shown:?}"));
+    }
+}
+
 fn encodings(trial: &mut Trial) {
     trial.real.administer("CREATE ROLE \"é\"; CREATE ROLE \"表\"");
     // In SJIS, the second byte of this character is a backslash.
@@ -299,7 +353,8 @@ fn hostile_search_path(trial: &mut Trial) {
 #[ignore = "needs PostgreSQL: cargo xtask test postgres"]
 fn proxy_sessions_keep_difficult_state_on_a_real_server() {
     let mut trial = Trial { real: Real::start(), failures: Vec::new() };
-    for part in [settings, roles, objects, triggers, blocks, encodings, hostile_search_path] {
+    for part in [settings, roles, objects, triggers, blocks, guard, activity, encodings, hostile_search_path]
+    {
         part(&mut trial);
     }
     assert!(trial.failures.is_empty(), "{}", trial.failures.join("\n"));
