@@ -90,10 +90,15 @@ impl Session {
         true
     }
 
-    /// A session gives up the guard once that has stopped a commit, because the server logs each such error.
+    /// A guarded commit in flight gets 40001 only after a scan on the next primary, so a session that cannot get there
+    /// waits for its ticket. A session gives up the guard once that has stopped a commit, because the server logs each
+    /// such error.
     fn expects_no_id(&self) -> bool {
         let has_only_read = self.reading_since.is_some() && self.block == Block::Ordinary;
-        has_only_read && !self.transaction_writes() && !self.state.is_dirty() && !self.was_stopped_by_guard
+        has_only_read
+            && !self.transaction_writes()
+            && self.failover_obstacle().is_none()
+            && !self.was_stopped_by_guard
     }
 
     /// Call this for an error in the queries in front of a commit point. If it is the guard's, puts the skipped `COMMIT`
