@@ -36,8 +36,10 @@ pg_catalog.current_setting('synchronous_commit'), \
 CASE WHEN pg_catalog.current_setting('client_min_messages') OPERATOR(pg_catalog.=) 'error' \
 THEN pg_catalog.set_config('client_min_messages', 'warning', true) END";
 
-/// Reads a ticket in the middle of a block, where no setting may change.
+/// Reads a ticket in the middle of a block, where no setting may change. It takes the place of the client's write in
+/// `pg_stat_activity`, so it begins with an explanation.
 pub const EARLY_TICKET: &str = "\
+/* matriarch_proxy ran this after a write of the client, whose transaction is still open */ \
 SELECT pg_catalog.pg_current_xact_id_if_assigned(), pg_catalog.pg_current_wal_insert_lsn(), \
 pg_catalog.current_setting('synchronous_commit')";
 
