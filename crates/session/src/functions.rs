@@ -87,6 +87,9 @@ pub struct Findings {
     /// It only grows, because a session keeps a setting when its function is dropped.
     custom_settings: BTreeSet<Name>,
     commits_elsewhere: bool,
+    /// The guard has stopped a commit. The server logs each such error, so no session uses the guard until a scan finds
+    /// another catalog.
+    pub(crate) has_missed_write: bool,
     /// The unlogged tables that scans treat as logged ones.
     disposable: String,
 }
@@ -144,7 +147,7 @@ impl Findings {
     }
 
     fn adopt(&mut self, buckets: Buckets) -> BTreeMap<Use, Reach> {
-        (self.buckets, self.is_complete) = (Rc::new(buckets), true);
+        (self.buckets, self.is_complete, self.has_missed_write) = (Rc::new(buckets), true, false);
         let buckets: Vec<_> = self.buckets.values().map(Rc::as_ref).collect();
         let objects = || buckets.iter().flat_map(|bucket| &bucket.objects);
         self.objects = objects().map(|object| object.key).collect();

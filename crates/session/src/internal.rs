@@ -44,10 +44,12 @@ SELECT pg_catalog.pg_current_xact_id_if_assigned(), pg_catalog.pg_current_wal_in
 pg_catalog.current_setting('synchronous_commit')";
 
 /// Fails if the transaction has an id, and otherwise changes the same setting as [`TICKET`]. Plain SQL cannot raise an
-/// error, so it asks for a setting whose name explains the error in the server's log.
+/// error, so it asks for a setting whose name explains the error in the server's log. With `exit_on_error`, that
+/// error would end the session; [`UNDO_GUARD`] restores the setting.
 pub const GUARD: &str = "\
 SELECT CASE WHEN pg_catalog.pg_current_xact_id_if_assigned() IS NOT NULL \
-THEN pg_catalog.current_setting('matriarch_proxy reads the id of this transaction, and then commits it') \
+THEN CASE WHEN pg_catalog.set_config('exit_on_error', 'off', true) IS NOT NULL \
+THEN pg_catalog.current_setting('matriarch_proxy reads the id of this transaction, and then commits it') END \
 WHEN pg_catalog.current_setting('client_min_messages') OPERATOR(pg_catalog.=) 'error' \
 THEN pg_catalog.set_config('client_min_messages', 'warning', true) END";
 /// Precedes [`GUARD`], so that the transaction survives its error.

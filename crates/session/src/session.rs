@@ -151,8 +151,6 @@ pub struct Session {
     prepared: Prepared,
     ticket_queries: TicketQueries,
     early_ticket: EarlyTicket,
-    /// See [`Self::expects_no_id`].
-    was_stopped_by_guard: bool,
     inbox: Inbox,
     client_tail: Tail,
     skip: Skip,
@@ -203,7 +201,6 @@ impl Session {
             prepared: Prepared::default(),
             ticket_queries: TicketQueries::default(),
             early_ticket: EarlyTicket::default(),
-            was_stopped_by_guard: false,
             inbox: Inbox::default(),
             client_tail: Tail::default(),
             skip: Skip::Nothing,

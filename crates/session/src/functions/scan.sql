@@ -101,8 +101,10 @@ WITH routine AS (
   ) e (source, oid, xmin, tree, relation, name, in_reads)
   WHERE e.oid >= 16384 AND tree IS NOT NULL
 ), watched (pattern) AS (
-  SELECT concat('funcid (', string_agg(oid::text, '|'), ') ') FROM pg_proc
+  -- A row lock takes a transaction id, as the last two functions do, although they are declared stable.
+  SELECT concat('hasForUpdate true|funcid (', string_agg(oid::text, '|'), ') ') FROM pg_proc
   WHERE provolatile = 'v' AND proname ~ '^set_config|^setseed|advisory|backup|replication|_to_xml|^ts_|^dblink|^pg_notify'
+    OR proname IN ('txid_current', 'pg_current_xact_id')
 ), item AS (
   SELECT bucket, hashtextextended(concat_ws(' ', oid, xmin, kind), 0) AS hash, kind, oid, NULL::name AS name, NULL::name AS target
   FROM routine

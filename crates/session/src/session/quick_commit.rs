@@ -77,7 +77,7 @@ impl Session {
                 self.send_before_commit(TicketQuery::Ticket, step);
                 self.request.is_unreplicated = is_unreplicated;
             }
-            None if self.expects_no_id() => {
+            None if self.expects_no_id(step) => {
                 if self.holds(Rule::GuardCommitOfReads) {
                     self.send_before_commit(TicketQuery::Savepoint, step);
                     self.send_before_commit(TicketQuery::Guard, step);
@@ -91,14 +91,13 @@ impl Session {
     }
 
     /// A guarded commit in flight gets 40001 only after a scan on the next primary, so a session that cannot get there
-    /// waits for its ticket. A session gives up the guard once that has stopped a commit, because the server logs each
-    /// such error.
-    fn expects_no_id(&self) -> bool {
+    /// waits for its ticket.
+    fn expects_no_id(&self, step: &Step<'_>) -> bool {
         let has_only_read = self.reading_since.is_some() && self.block == Block::Ordinary;
         has_only_read
             && !self.transaction_writes()
             && self.failover_obstacle().is_none()
-            && !self.was_stopped_by_guard
+            && !step.database.findings.has_missed_write
     }
 
     /// Call this for an error in the queries in front of a commit point. If it is the guard's, puts the skipped `COMMIT`
@@ -107,7 +106,7 @@ impl Session {
         if !self.request.is_guarded || sqlstate != Some(STOPPED) || !self.inbox.rewind_to_statement() {
             return false;
         }
-        self.was_stopped_by_guard = true;
+        step.database.findings.has_missed_write = true;
         let request = &mut self.request;
         request.does_work &= !matches!(request.unanswered.back(), Some(Unanswered::Query));
         (request.commit, request.is_guarded) = (Commit::NotDue, false);

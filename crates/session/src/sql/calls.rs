@@ -47,7 +47,7 @@ const LASTING: [&str; 8] = [
     "dblink_connect_u",
 ];
 /// A scan looks for these in stored expressions, and for those of the two lists above.
-const WATCHED: [&str; 7] = [
+const WATCHED: [&str; 9] = [
     "pg_notify",
     "set_config",
     "setseed",
@@ -55,6 +55,8 @@ const WATCHED: [&str; 7] = [
     "query_to_xml_and_xmlschema",
     "ts_stat",
     "ts_rewrite",
+    "txid_current",
+    "pg_current_xact_id",
 ];
 
 /// Records the call on whose opening parenthesis the cursor is. With `is_bound`, its parameters come from a Bind.

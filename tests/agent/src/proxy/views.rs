@@ -36,7 +36,7 @@ pub(super) async fn their_effects_are_neither_lost_nor_shared(cluster: &ProxiedC
     carried.batch_execute("TABLE entering").await?;
     carried.batch_execute("SELECT 1").await?;
 
-    // No scan has found that this view writes, so the guard stops each `COMMIT`, and the proxy sends it again.
+    // No scan has found that this view writes, so the guard stops the first `COMMIT`, and the second waits for its ticket.
     let (mut simple, mut extended) = (cluster.session(0, &[]).await?, cluster.session(0, &[]).await?);
     owner.batch_execute(VISITING).await?;
     for sql in ["BEGIN", "TABLE visiting", "COMMIT"] {
