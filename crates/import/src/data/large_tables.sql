@@ -21,7 +21,9 @@ WITH rehashed AS (
       FROM pg_class JOIN unnest($1::oid[]) oid USING (oid), pg_table_size(oid) bytes
      WHERE relkind = 'r' AND bytes > 8 * 1024 * 1024
 )
-SELECT oid::int8, bytes, pg_relation_size(oid) / current_setting('block_size')::int AS pages, columns
+SELECT oid::int8, bytes, pg_relation_size(oid) / current_setting('block_size')::int AS pages, columns,
+       EXISTS (SELECT FROM pg_index JOIN pg_class i ON i.oid = indexrelid JOIN pg_am a ON a.oid = i.relam
+                WHERE indrelid = c.oid AND (indisclustered OR amname = 'brin')) AS is_ordered
   FROM candidates c LEFT JOIN LATERAL (
       SELECT array_agg(encode(convert_to(attname, getdatabaseencoding()), 'base64') ORDER BY attnum) AS columns
         FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''

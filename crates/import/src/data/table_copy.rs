@@ -59,7 +59,8 @@ impl TableCopier {
     }
 
     pub(super) fn plan(&self, large: &LargeTable, columns: &[EncodedName]) -> Vec<ProgramPipe> {
-        match self.share.map_or(1, |share| count_parts(large.bytes, share)) {
+        // The pages of ranges that are loaded side by side interleave.
+        match self.share.filter(|_| !large.is_ordered).map_or(1, |share| count_parts(large.bytes, share)) {
             1 => vec![self.pipe(&large.table, columns, None)],
             parts => page_ranges(large.pages, parts)
                 .map(|it| self.pipe(&large.table, columns, Some(&it)))

@@ -62,6 +62,8 @@ pub(super) struct LargeTable {
     pub(super) pages: u64,
     /// The columns that a dump has values of. `None` if only `pg_dump` can copy the table.
     pub(super) columns: Option<Vec<EncodedName>>,
+    /// Whether a BRIN index or `CLUSTER` shows that queries rely on the order of its rows.
+    pub(super) is_ordered: bool,
 }
 
 #[derive(Deserialize)]
@@ -107,11 +109,12 @@ pub(super) async fn find_large(
         bytes: u64,
         pages: u64,
         columns: Option<Vec<EncodedName>>,
+        is_ordered: bool,
     }
     let large: Vec<MeasuredTable> = session.rows("find the large tables", LARGE, &[oids(tables)]).await?;
-    let describe = |MeasuredTable { oid, bytes, pages, columns }| {
+    let describe = |MeasuredTable { oid, bytes, pages, columns, is_ordered }| {
         let table = find(tables, oid).filter(|it| !it.is_configuration)?.clone();
-        Some(LargeTable { table, bytes, pages, columns })
+        Some(LargeTable { table, bytes, pages, columns, is_ordered })
     };
     Ok(large.into_iter().filter_map(describe).collect())
 }
