@@ -8,6 +8,7 @@ mod endpoint;
 mod fixture;
 mod kills;
 mod late_writes;
+mod own_functions;
 mod providers;
 mod retries;
 mod secrets;
@@ -26,6 +27,7 @@ pub(crate) fn trials() -> Vec<Trial> {
         breadth::trials(),
         kills::trials(),
         late_writes::trials(),
+        own_functions::trials(),
         providers::trials(),
         retries::trials(),
         secrets::trials(),
