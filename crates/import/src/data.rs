@@ -17,9 +17,9 @@ use postgres::{Binaries, Layout};
 
 use super::foreign::{ForeignDatabase, until_snapshot_is_found};
 use super::progress::{DataSize, ImportStep, ProgressReporter};
-use super::schema::SchemaArchive;
 use super::schema::function_grants::ProvidedFunction;
 use super::schema::materialized_views::MaterializedViews;
+use super::schema::{SchemaArchive, parallel_builds};
 use super::survey::SurveyedDatabase;
 use super::target::TargetDatabase;
 use super::{ImportFailure, ImportPlan, globals};
@@ -58,8 +58,9 @@ impl<'a> DatabaseCopy<'a> {
         let functions = ProvidedFunction::list(&mut session, plan).await?;
         let views = MaterializedViews::read(&mut session).await?;
         let size = tables::measure(&mut session, plan).await?;
+        let builds_in_parallel = parallel_builds::are_safe(&mut session).await?;
         session.close().await;
-        let target = TargetDatabase { binaries, layout, name: &database.target };
+        let target = TargetDatabase { binaries, layout, name: &database.target, builds_in_parallel };
         Ok(Self { plan, database, source, target, pg_dump, functions, views, size })
     }
 

@@ -3,6 +3,7 @@
 mod contents;
 pub(super) mod function_grants;
 pub(super) mod materialized_views;
+pub(super) mod parallel_builds;
 
 use std::path::PathBuf;
 

@@ -58,6 +58,8 @@ pub(super) struct TargetDatabase<'a> {
     pub(super) binaries: &'a Binaries,
     pub(super) layout: &'a Layout,
     pub(super) name: &'a str,
+    /// Whether the indexes that `pg_restore` builds may get parallel workers.
+    pub(super) builds_in_parallel: bool,
 }
 
 impl TargetDatabase<'_> {
@@ -94,7 +96,11 @@ impl TargetDatabase<'_> {
     }
 
     fn restore_conninfo(&self) -> String {
-        let settings = SessionSettings::for_users_sql(Some(self.binaries.major())).with_all(RESTORE_OPTIONS);
+        let mut settings =
+            SessionSettings::for_users_sql(Some(self.binaries.major())).with_all(RESTORE_OPTIONS);
+        if !self.builds_in_parallel {
+            settings = settings.with_all(&[("max_parallel_maintenance_workers", "0")]);
+        }
         let pairs = [
             quote_pair("host", &self.layout.socket_directory().to_string_lossy()),
             quote_pair("port", &self.layout.port().to_string()),
