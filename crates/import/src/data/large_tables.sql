@@ -5,9 +5,10 @@ WITH rehashed AS (
     SELECT pg_partition_root(partrelid) FROM pg_partitioned_table
      WHERE partstrat = 'h' AND partclass::oid[] && ARRAY(SELECT oid FROM pg_opclass WHERE opcname = 'enum_ops')
 ), called AS (
-    -- A function that checks or completes rows may read other tables, and so depend on the order of a dump.
+    -- A function that checks or completes rows may read other tables. It could depend on the order of a dump, and
+    -- deadlock with the `TRUNCATE` of another load.
     SELECT FROM pg_depend d
-     WHERE refclassid = 'pg_proc'::regclass
+     WHERE refclassid IN ('pg_proc'::regclass, 'pg_operator'::regclass)
        AND (classid IN ('pg_constraint'::regclass, 'pg_class'::regclass) AND deptype = 'n'
             AND objid NOT IN (SELECT indexrelid FROM pg_index)
             OR classid = 'pg_attrdef'::regclass AND objid IN (
@@ -28,7 +29,7 @@ SELECT oid::int8, bytes, pg_relation_size(oid) / current_setting('block_size')::
       SELECT array_agg(encode(convert_to(attname, getdatabaseencoding()), 'base64') ORDER BY attnum) AS columns
         FROM pg_attribute WHERE attrelid = c.oid AND attnum > 0 AND NOT attisdropped AND attgenerated = ''
       -- The quoted names must fit into one argument, for which Linux allows 128 KiB.
-      HAVING sum(octet_length(attname::text)) < 50000) listed ON is_plain
- WHERE bytes > 64 * 1024 * 1024 OR columns IS NOT NULL AND NOT EXISTS (TABLE called)
+      HAVING sum(octet_length(attname::text)) < 50000) listed ON is_plain AND NOT EXISTS (TABLE called)
+ WHERE bytes > 64 * 1024 * 1024 OR columns IS NOT NULL
  -- One `pg_dump` gets an argument for each table. This keeps them far below the 2 MiB that Linux allows by default.
  ORDER BY bytes DESC, oid LIMIT 2000
