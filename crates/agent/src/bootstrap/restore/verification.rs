@@ -48,17 +48,31 @@ pub(super) async fn rebuild_for_collations(member: &Member) -> anyhow::Result<Op
 }
 
 /// Checks the tables and indexes, stops the server, and checks the checksums in the files that it has not read.
-/// Returns false if the user has skipped any of it.
+/// Returns false if the user has skipped any of it, or if neither check is possible.
 pub(super) async fn verify_and_stop(member: &Member, binaries: &Binaries) -> anyhow::Result<bool> {
     let structure = timed("tables and indexes", Box::pin(check_structure(member)));
-    let verified = unless_skipped(member, structure).await?;
-    let mut is_complete = verified.is_some();
+    let (structure, verified) =
+        unless_skipped(member, structure).await?.unwrap_or((CheckOutcome::Skipped, BTreeSet::new()));
     timed("stop", Box::pin(stop::stop_postgres(member, StopMode::Fast))).await?;
-    if member.server.read_control_file(binaries).await?.checksums {
-        let rest = Box::pin(check_checksums(member, binaries, verified.unwrap_or_default()));
-        is_complete &= unless_skipped(member, timed("checksums", rest)).await?.is_some();
-    }
-    Ok(is_complete)
+    let checksums = if member.server.read_control_file(binaries).await?.checksums {
+        let rest = timed("checksums", Box::pin(check_checksums(member, binaries, verified)));
+        unless_skipped(member, rest).await?.map_or(CheckOutcome::Skipped, |()| CheckOutcome::Passed)
+    } else {
+        CheckOutcome::Unavailable
+    };
+    Ok(is_verified([structure, checksums]))
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum CheckOutcome {
+    Passed,
+    Skipped,
+    /// The image lacks `amcheck`, or the data has no checksums.
+    Unavailable,
+}
+
+fn is_verified(checks: [CheckOutcome; 2]) -> bool {
+    checks.contains(&CheckOutcome::Passed) && !checks.contains(&CheckOutcome::Skipped)
 }
 
 /// Resolves when the restore's settings satisfy `condition`.
@@ -91,9 +105,9 @@ async fn unless_skipped<T>(
 }
 
 /// Checks the tables and indexes of all databases (B8). Skips the indexes whose collation still differs: the
-/// user has accepted that, and can rebuild them only if the cluster opens. Returns the files whose checksums this
-/// has verified.
-async fn check_structure(member: &Member) -> anyhow::Result<BTreeSet<PathBuf>> {
+/// user has accepted that, and can rebuild them only if the cluster opens. Also returns the files whose checksums
+/// this has verified.
+async fn check_structure(member: &Member) -> anyhow::Result<(CheckOutcome, BTreeSet<PathBuf>)> {
     const WHAT: &str = "checking tables and indexes";
     let layout = &member.server.layout;
     let collations = CollationSurvey::read(layout).await?;
@@ -110,7 +124,7 @@ async fn check_structure(member: &Member) -> anyhow::Result<BTreeSet<PathBuf>> {
     };
     let verified = amcheck.run(sessions, watch, |done| member.act_progress.note(WHAT, done, None)).await?;
     tracing::info!(databases = databases.len(), "checked tables and indexes");
-    Ok(verified)
+    Ok((if databases.is_empty() { CheckOutcome::Unavailable } else { CheckOutcome::Passed }, verified))
 }
 
 async fn check_checksums(
@@ -121,4 +135,16 @@ async fn check_checksums(
     let noted = |done, total| member.act_progress.note("checking the restored data", done, Some(total));
     let (data, processes) = (member.server.layout.data(), restore_processes(chosen_processes(member)));
     Ok(checksums::check(binaries, &data, verified, processes, STALL_TIMEOUT, noted).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::CheckOutcome::{Passed, Skipped, Unavailable};
+    use super::is_verified;
+
+    #[test]
+    fn data_is_verified_only_if_a_check_has_run_and_none_was_skipped() {
+        assert!(is_verified([Passed, Unavailable]) && is_verified([Unavailable, Passed]));
+        assert!(!is_verified([Unavailable, Unavailable]) && !is_verified([Passed, Skipped]));
+    }
 }
