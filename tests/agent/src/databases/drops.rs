@@ -1,4 +1,5 @@
-//! Tests that the leader drops a database only if that is still wanted at that moment.
+//! Tests that the leader drops a database only if that is still wanted at that moment, and that a stuck drop
+//! does not delay new roles.
 
 use anyhow::{Result, ensure};
 use api::databases::{FIRST_FORMAT, WantedDatabase, WantedObjects};
@@ -66,6 +67,34 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
         faults.push("a withdrawn drop was carried out");
     }
     ensure!(faults.is_empty(), "{faults:?}");
+    Box::pin(add_role_beside_stuck_drop(cluster, wanted)).await
+}
+
+/// The leader tries a refused drop again after each change of the list. The next change must end that wait.
+async fn add_role_beside_stuck_drop(cluster: &TestCluster, mut wanted: WantedObjects) -> Result<()> {
+    const POLLS_OF_A_WAIT: usize = 25;
+    let count_polls = || {
+        let steps = cluster.steps.last(usize::MAX);
+        steps.iter().filter(|it| it.ends_with("sql: find the clients of a database")).count()
+    };
+    let (name, owner) = ("stuck".to_owned(), "shop".to_owned());
+    wanted.databases.push(WantedDatabase { mark: mark("stuck"), name, owner, ..WantedDatabase::default() });
+    request(cluster, &mut wanted, "one more");
+    await_attempt(cluster, "one more").await?;
+    let _client = Session::open_database(&cluster.member("pg-0").layout, "stuck", WAIT_TIMEOUT).await?;
+    wanted.databases[0].mark.drop = true;
+    request(cluster, &mut wanted, "refused");
+    await_attempt(cluster, "refused").await?;
+
+    let before = count_polls();
+    request(cluster, &mut wanted, "again");
+    until("the second wait", || if count_polls() > before { Ok(()) } else { Err("no poll".to_owned()) })
+        .await?;
+    wanted.roles.push(role("s", "new"));
+    request(cluster, &mut wanted, "new role");
+    await_attempt(cluster, "new role").await?;
+    let polls = count_polls() - before;
+    ensure!(polls < POLLS_OF_A_WAIT, "the new role has waited for {polls} polls of the drop");
     Ok(())
 }
 
