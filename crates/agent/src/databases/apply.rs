@@ -86,12 +86,13 @@ pub(crate) async fn apply_databases<Updating: Future<Output = anyhow::Result<()>
     let AttemptPlan { objects, is_urgent } = context.databases.plan(run, &version, &wanted, began);
     let deadline = clock::now().after(MAX_ATTEMPT_DURATION);
     let (mut tried, mut postponed) = (Vec::new(), Vec::new());
+    let should_yield = || !is_urgent && newest_version() != version;
     for object in objects {
-        if clock::now() >= deadline || (!is_urgent && newest_version() != version) {
+        if clock::now() >= deadline || should_yield() {
             break;
         }
         if object.mark().drop {
-            match Box::pin(drop_if_still_wanted(context, &mut session, object)).await? {
+            match Box::pin(drop_if_still_wanted(context, &mut session, object, &should_yield)).await? {
                 Some(applied) => tried.push(applied),
                 None => postponed.push(object.mark()),
             }
@@ -147,20 +148,24 @@ fn warn_of_stale_access(updated: anyhow::Result<()>) {
     }
 }
 
-/// Returns `None` if the cluster is paused, or if the operator has withdrawn the drop since the attempt began.
+/// Returns `None` if the cluster is paused, if `should_yield` ends the wait for a database's clients, or if the
+/// operator has withdrawn the drop since the attempt began.
 async fn drop_if_still_wanted(
     context: DatabasesContext<'_>,
     session: &mut ReusedSession<'_>,
     object: WantedObject<'_>,
+    should_yield: &impl Fn() -> bool,
 ) -> anyhow::Result<Option<Applied>> {
     let mark = object.mark();
     if context.is_paused {
         return Ok(None);
     }
     if let WantedObject::Database(database) = object {
-        let unused = wait_until_unused(session.get().await?, &mark.uid, &database.name).await;
-        if unused.is_err() {
-            return session.report_outcome(mark, unused).map(Some);
+        let unused = wait_until_unused(session.get().await?, &mark.uid, &database.name, should_yield).await;
+        match unused {
+            Ok(true) => {}
+            Ok(false) => return Ok(None),
+            Err(_) => return session.report_outcome(mark, unused).map(Some),
         }
     }
     let open = session.get().await?;

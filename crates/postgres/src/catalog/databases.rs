@@ -378,17 +378,23 @@ async fn owns_database(
 }
 
 /// Waits five seconds for the clients of the resource's database to leave. `DROP DATABASE` would wait as long,
-/// but its caller could not check afterwards whether the drop is still wanted.
-pub async fn wait_until_unused(session: &Session, uid: &str, name: &str) -> Result<(), DatabasesError> {
+/// but its caller could not check afterwards whether the drop is still wanted. Returns false if `should_yield` has
+/// ended the wait.
+pub async fn wait_until_unused(
+    session: &Session,
+    uid: &str,
+    name: &str,
+    should_yield: impl Fn() -> bool,
+) -> Result<bool, DatabasesError> {
     const QUERY: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
                                          WHERE datname = $1::text::name AND backend_type = 'client backend')";
     if !owns_database(session, &Registry::read(session).await?, uid, name).await? {
-        return Ok(());
+        return Ok(true);
     }
     for _ in 0..25 {
         let is_used: bool = session.value("find the clients of a database", QUERY, &[&name]).await?;
-        if !is_used {
-            return Ok(());
+        if !is_used || should_yield() {
+            return Ok(!is_used);
         }
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
