@@ -276,7 +276,22 @@ impl Backoff {
 
 #[cfg(test)]
 mod tests {
+    use session::startup::Packet;
+
     use super::*;
+
+    #[test]
+    fn only_postgres_itself_reports_a_limit() {
+        let Ok(Packet::Startup(startup)) = Packet::parse(b"\0\x03\0\0user\0app\0\0") else { panic!() };
+        for (routine, limit) in [
+            ("InitProcess", Some(ConnectionLimit::Server)),
+            ("InitializeSessionUserId", Some(ConnectionLimit::Role("app".to_owned()))),
+            ("exec_stmt_raise", None),
+        ] {
+            let error = LoginError::Refused(format!("SFATAL\0C53300\0R{routine}\0\0").into_bytes());
+            assert_eq!(error.reached_limit(&startup), limit, "{routine}");
+        }
+    }
 
     #[test]
     fn a_refusal_is_final_unless_the_server_is_changing_its_state() {

@@ -63,6 +63,7 @@ const TESTS: &[(&str, Test)] = &[
     ("pooling-reset", |it| Box::pin(pool_upkeep::no_request_runs_without_its_reset(it))),
     ("overload-logins", |it| Box::pin(overload::logins_queue_for_a_busy_agent(it))),
     ("overload-pools", |it| Box::pin(overload::pools_take_turns_at_a_limit(it))),
+    ("overload-roles", |it| Box::pin(overload::a_role_takes_only_from_one_that_has_more(it))),
     ("overload-carried", |it| Box::pin(overload::idle_sessions_keep_their_places(it))),
     ("protocol-limits", |it| Box::pin(protocol::limits::refusals_harm_no_other_session(it))),
     ("protocol-hold", |it| Box::pin(protocol::cancel::requests_and_logins_wait_for_a_primary(it))),

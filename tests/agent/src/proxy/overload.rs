@@ -5,8 +5,8 @@ use std::cell::Cell;
 use anyhow::{Context as _, Result, ensure};
 use futures::future::try_join_all;
 
-use super::clients::sqlstate;
-use super::fixture::{LocalProxy, ProxiedCluster, eventually};
+use super::clients::{SqlClient, sqlstate};
+use super::fixture::{LocalProxy, PASSWORD, ProxiedCluster, eventually};
 use super::protocol::probes::{metric, wait_for_metric};
 use super::raw_client::{RawClient, Security, V3_0, message, query, startup};
 
@@ -108,6 +108,42 @@ pub(super) async fn pools_take_turns_at_a_limit(cluster: &ProxiedCluster) -> Res
     Ok(())
 }
 
+pub(super) async fn a_role_takes_only_from_one_that_has_more(cluster: &ProxiedCluster) -> Result<()> {
+    const BACKEND: &str = "SELECT pg_backend_pid() FROM pg_sleep(0.02)";
+    cluster.start_leader().await?;
+    // It has one of the four places itself.
+    let admin = cluster.admin().await?;
+    admin.batch_execute("ALTER DATABASE app CONNECTION LIMIT 4").await?;
+    for role in ["modest", "late"] {
+        admin.batch_execute(&format!("CREATE ROLE {role} LOGIN PASSWORD '{PASSWORD}'")).await?;
+    }
+    let proxy = cluster.start_proxy(0, &["--pool-size=1"]).await?;
+    let mut greedy = Vec::new();
+    for name in ["first", "second"] {
+        let mut client = log_in_as(cluster, name).await?;
+        client.run("BEGIN; SELECT 1").await?;
+        greedy.push(client);
+    }
+    let modest = SqlClient::connect(proxy.address, "modest").await?;
+    modest.batch_execute("BEGIN").await?;
+    let backend = modest.text(BACKEND).await?;
+
+    let others = async {
+        let is_refused = async || Ok(metric(&proxy, "server_login_failures_total").await? > 0);
+        eventually("a refused login", is_refused).await?;
+        modest.batch_execute("COMMIT").await?;
+        for _ in 0..20 {
+            ensure!(modest.text(BACKEND).await? == backend, "the role with fewer connections has lost one");
+        }
+        // The login that may take nothing does not hold up one of another role.
+        let late = SqlClient::connect(proxy.address, "late").await?;
+        late.text(BACKEND).await?;
+        greedy[0].run("COMMIT").await.map(drop)
+    };
+    tokio::try_join!(log_in_as(cluster, "third"), others)?;
+    Ok(())
+}
+
 pub(super) async fn another_proxy_gives_up_its_idle_connection(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start_leader().await?;
     cluster.admin().await?.batch_execute("ALTER ROLE app CONNECTION LIMIT 1").await?;
@@ -127,7 +163,9 @@ pub(super) async fn idle_sessions_keep_their_places(cluster: &ProxiedCluster) ->
         carried.push(cluster.session(0, &["SET work_mem = '7MB'"]).await?);
     }
     cluster.switch_over("pg-0", "pg-1").await?;
-    let _newcomer = cluster.client().await.context("the free place")?;
+    let newcomer = cluster.client().await.context("the free place")?;
+    let connected = newcomer.text("SELECT count(*) FROM pg_stat_activity WHERE usename = 'app'").await?;
+    ensure!(connected == "1", "idle sessions have logged in although there was room: {connected}");
     ensure!(sqlstate(cluster.client().await)? == "53300", "a new login has the place of a carried session");
     for session in &mut carried {
         ensure!(session.text("SHOW work_mem").await? == "7MB");
