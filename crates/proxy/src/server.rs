@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
-use rustix::io::Errno;
 use rustls_pki_types::ServerName;
 use session::message::error_field;
 use session::startup::{CancelKey, Startup};
@@ -122,18 +121,15 @@ impl LoginError {
         if let Self::Refused(body) = self { error_field(body, field::SQLSTATE) } else { None }
     }
 
+    /// A login trigger can raise the same SQLSTATE, so the routine decides.
     fn reached_limit(&self, startup: &Startup) -> Option<ConnectionLimit> {
-        match self {
-            // The proxy has no file left. Closing any idle connection helps, as it does for `max_connections`.
-            Self::Io(error) if Errno::from_io_error(error) == Some(Errno::MFILE) => {
+        let Self::Refused(body) = self else { return None };
+        match error_field(body, field::ROUTINE).filter(|_| self.sqlstate() == Some(b"53300"))? {
+            b"InitializeSessionUserId" => Some(ConnectionLimit::Role(startup.user.clone())),
+            b"CheckMyDatabase" => Some(ConnectionLimit::Database(startup.database.clone())),
+            // Since PostgreSQL 17, `BackendInitialize` has the check of `ProcessStartupPacket`.
+            b"InitProcess" | b"InitPostgres" | b"BackendInitialize" | b"ProcessStartupPacket" => {
                 Some(ConnectionLimit::Server)
-            }
-            Self::Refused(body) if self.sqlstate() == Some(b"53300") => {
-                Some(match error_field(body, field::ROUTINE) {
-                    Some(b"InitializeSessionUserId") => ConnectionLimit::Role(startup.user.clone()),
-                    Some(b"CheckMyDatabase") => ConnectionLimit::Database(startup.database.clone()),
-                    _ => ConnectionLimit::Server,
-                })
             }
             _ => None,
         }
