@@ -57,6 +57,7 @@ pub(crate) struct Pool {
     rights: Cell<(i64, Instant)>,
     password: PasswordCheck,
     refused_at: Cell<Option<Instant>>,
+    role: String,
     /// Its connections count towards these limits.
     limits: [ConnectionLimit; 3],
     /// Those in use too.
@@ -109,6 +110,7 @@ impl Pools {
             rights: Cell::new((rights, Instant::now())),
             password,
             refused_at: Cell::new(None),
+            role: credentials.startup.user.clone(),
             limits: credentials.limits(),
             connections: RefCell::default(),
             waiting: self.waiting.clone(),

@@ -75,6 +75,8 @@ pub(crate) struct Connection {
     pub(crate) key: CancelKey,
     pub(crate) address: SocketAddr,
     pub(crate) name: ServerName<'static>,
+    /// See [`Lines::count_connection`].
+    _holding: Rc<()>,
 }
 
 pub(crate) struct LoggedIn {
@@ -179,9 +181,10 @@ impl Servers {
         credentials: &Credentials,
         waiter: &mut Waiter,
     ) -> Result<LoggedIn, LoginError> {
+        let role = &credentials.startup.user;
         if !waiter.is_first(target.run)
             && !credentials.is_privileged
-            && let Some(full) = self.lines.find_reached(target.run, &credentials.limits())
+            && let Some(full) = self.lines.find_reached(target.run, role, &credentials.limits())
         {
             return Err(LoginError::Full(Box::new(full), None));
         }
@@ -190,7 +193,7 @@ impl Servers {
             Box::pin(stream::close(replaced, &TERMINATE)).await;
         }
         let certificates = self.certificates.current();
-        let mut attempt = pin!(login::log_in(target, credentials, &certificates.to_postgres));
+        let mut attempt = pin!(login::log_in(target, credentials, &certificates.to_postgres, &self.lines));
         let outcome = if let Ok(outcome) = timeout(LINE_TURN, &mut attempt).await {
             outcome
         } else {
@@ -218,7 +221,8 @@ impl Servers {
         let Some(limit) = error.reached_limit(startup) else { return error };
         self.agents.announce_limit(target, limit.clone());
         let body = if let LoginError::Refused(body) = error { Some(body) } else { None };
-        LoginError::Full(Box::new(Full { run: target.run, limit, at: Instant::now() }), body)
+        let full = Full { run: target.run, limit, role: startup.user.clone(), at: Instant::now() };
+        LoginError::Full(Box::new(full), body)
     }
 
     /// Whether `error`, which an attempt with `target` has just had, is worth another attempt.

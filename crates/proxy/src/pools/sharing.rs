@@ -18,6 +18,8 @@ use crate::stream::Stream;
 
 /// A session first waits this long for its pool's own connections, because moving a place costs a login.
 const OWN_POOL_FIRST: Duration = Duration::from_millis(100);
+/// A connection that has been idle for this long goes to any role, as it goes to any other proxy.
+const SPARE_AFTER: Duration = Duration::from_secs(1);
 
 /// The session for which one of a pool's logins stands in line, and since when that waits. Tied to a session, the
 /// login leaves the line when that is served, so a busy pool cannot stay at its front.
@@ -32,17 +34,24 @@ impl Attended {
 }
 
 impl Pools {
-    /// Takes the connection that has been idle longest among those that count toward the limit.
+    /// Takes the connection that has been idle longest among those that count toward the limit, and that the login may
+    /// have.
     pub(crate) async fn give_up_idle(&self, proxy: &Proxy, full: &Full) -> Option<Stream> {
         let mut candidates: Vec<_> = (self.by_login.borrow().values())
             .filter(|pool| pool.limits.contains(&full.limit))
             .filter_map(|pool| Some((pool.longest_idle(full.run)?, Rc::clone(pool))))
             .collect();
         candidates.sort_by_key(|((since, _), _)| *since);
-        for ((_, run), pool) in candidates {
-            if pool.may_close(proxy, run).await {
+        for ((since, run), pool) in candidates {
+            let may_take = |since: Instant| {
+                since.elapsed() >= SPARE_AFTER
+                    || proxy.servers.lines.may_take(full.run, &full.role, &pool.role)
+            };
+            if may_take(since) && pool.may_close(proxy, run).await {
                 let mut idle = pool.idle.borrow_mut();
-                if let Some(index) = idle.iter().position(|(_, server)| server.login.run == run) {
+                if let Some(index) =
+                    idle.iter().position(|(since, it)| it.login.run == run && may_take(*since))
+                {
                     return Some(idle.remove(index).1.connection.stream);
                 }
             }
@@ -98,7 +107,7 @@ impl Pool {
     /// Passes a returned connection on to whoever has waited longest, in this pool or in a line.
     pub(super) fn pass_on(self: &Rc<Self>, proxy: &Rc<Proxy>, mut server: LoggedIn, now: Instant) {
         let run = server.login.run;
-        let waiting = proxy.servers.lines.longest_waiting(server.connection.run, &self.limits);
+        let waiting = proxy.servers.lines.longest_waiting(server.connection.run, &self.role, &self.limits);
         if let Some((_, line)) = waiting.filter(|(since, _)| !self.has_waited_since(run, *since)) {
             spawn_local(Rc::clone(self).give_up(Rc::clone(proxy), line, server));
         } else {
@@ -117,6 +126,7 @@ impl Pool {
     async fn give_up(self: Rc<Self>, proxy: Rc<Proxy>, line: Rc<Line>, mut server: LoggedIn) {
         let (run, _permit) = (server.login.run, server.connection.permit.take());
         if self.may_close(&proxy, run).await
+            && proxy.servers.lines.may_take(server.connection.run, &line.role, &self.role)
             && let Some(wish) = line.take_wish()
         {
             let _ = wish.send(server.connection.stream);

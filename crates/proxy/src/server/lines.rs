@@ -1,10 +1,11 @@
-//! The logins that wait for a place on a server, in one line for each limit on connections that has been reached.
+//! The logins that wait for a place on a server, in one line for each role and limit that has been reached.
 //!
 //! The proxy counts no places, because other proxies and direct clients take them too. A line begins with a refusal,
 //! and ends with its last login. Only the first in a line asks the server again, or takes the place of a pool's
-//! connection.
+//! connection. Roles have their own lines, because a first that may take no connection must not hold up other roles.
 
 use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,15 +25,22 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 pub(crate) struct Full {
     pub(crate) run: Run,
     pub(crate) limit: ConnectionLimit,
+    /// That of the login.
+    pub(crate) role: String,
     pub(crate) at: Instant,
 }
 
 #[derive(Default)]
-pub(crate) struct Lines(RefCell<Vec<Weak<Line>>>);
+pub(crate) struct Lines {
+    all: RefCell<Vec<Weak<Line>>>,
+    /// Each connection of the role to the server has a reference.
+    holdings: RefCell<HashMap<(Run, String), Rc<()>>>,
+}
 
 pub(crate) struct Line {
     run: Run,
     limit: ConnectionLimit,
+    pub(crate) role: String,
     refused_at: Cell<Instant>,
     first: Arc<Mutex<()>>,
     /// Since when the first one waits, and where it takes a connection to close.
@@ -49,7 +57,7 @@ pub(crate) struct Waiter {
 
 impl Lines {
     fn at(&self, run: Run, limits: &[ConnectionLimit]) -> Vec<Rc<Line>> {
-        let mut all = self.0.borrow_mut();
+        let mut all = self.all.borrow_mut();
         all.retain(|line| line.strong_count() > 0);
         all.iter()
             .filter_map(Weak::upgrade)
@@ -58,31 +66,50 @@ impl Lines {
     }
 
     /// One of `limits` at which logins wait, so that a new one must not pass them.
-    pub(super) fn find_reached(&self, run: Run, limits: &[ConnectionLimit]) -> Option<Full> {
+    pub(super) fn find_reached(&self, run: Run, role: &str, limits: &[ConnectionLimit]) -> Option<Full> {
         let line = self.at(run, limits).pop()?;
-        Some(Full { run, limit: line.limit.clone(), at: line.refused_at.get() })
+        Some(Full { run, limit: line.limit.clone(), role: role.to_owned(), at: line.refused_at.get() })
     }
 
-    /// The line at one of `limits` whose first login has waited longest, and since when.
+    /// A new connection counts for `role` while it keeps the result.
+    pub(super) fn count_connection(&self, run: Run, role: &str) -> Rc<()> {
+        let mut holdings = self.holdings.borrow_mut();
+        holdings.retain(|_, holding| Rc::strong_count(holding) > 1);
+        Rc::clone(holdings.entry((run, role.to_owned())).or_default())
+    }
+
+    /// Whether the role `taker` may have the place of a connection that `giver` still uses. Otherwise a role with many
+    /// pools and long transactions would collect all places.
+    pub(crate) fn may_take(&self, run: Run, taker: &str, giver: &str) -> bool {
+        let holdings = self.holdings.borrow();
+        let held =
+            |role: &str| holdings.get(&(run, role.to_owned())).map_or(0, |it| Rc::strong_count(it) - 1);
+        taker == giver || held(giver) > held(taker)
+    }
+
+    /// Of the lines at `limits` that may take from `giver`, the one whose first login has waited longest, and since when.
     pub(crate) fn longest_waiting(
         &self,
         run: Run,
+        giver: &str,
         limits: &[ConnectionLimit],
     ) -> Option<(Instant, Rc<Line>)> {
         let waiting = self.at(run, limits).into_iter().filter_map(|line| Some((line.waits_since()?, line)));
-        waiting.min_by_key(|(since, _)| *since)
+        waiting.filter(|(_, line)| self.may_take(run, &line.role, giver)).min_by_key(|(since, _)| *since)
     }
 
     fn open(&self, full: &Full) -> Rc<Line> {
-        let line = self.at(full.run, std::slice::from_ref(&full.limit)).pop().unwrap_or_else(|| {
+        let at_limit = self.at(full.run, std::slice::from_ref(&full.limit));
+        let line = at_limit.into_iter().find(|line| line.role == full.role).unwrap_or_else(|| {
             let line = Rc::new(Line {
                 run: full.run,
                 limit: full.limit.clone(),
+                role: full.role.clone(),
                 refused_at: Cell::new(full.at),
                 first: Arc::default(),
                 wish: RefCell::default(),
             });
-            self.0.borrow_mut().push(Rc::downgrade(&line));
+            self.all.borrow_mut().push(Rc::downgrade(&line));
             line
         });
         line.refused_at.set(line.refused_at.get().max(full.at));
@@ -150,7 +177,12 @@ mod tests {
     const RUN: Run = Run { boot: ha::Boot(1), started: 1 };
 
     fn role(name: &str) -> Full {
-        Full { run: RUN, limit: ConnectionLimit::Role(name.to_owned()), at: Instant::now() }
+        Full {
+            run: RUN,
+            limit: ConnectionLimit::Role(name.to_owned()),
+            role: name.to_owned(),
+            at: Instant::now(),
+        }
     }
 
     #[test]
@@ -168,11 +200,22 @@ mod tests {
     }
 
     #[test]
+    fn a_role_gives_only_to_itself_and_to_roles_that_have_fewer() {
+        let lines = Lines::default();
+        let [first, _second, _third] = ["rich", "rich", "poor"].map(|role| lines.count_connection(RUN, role));
+        assert!(lines.may_take(RUN, "poor", "rich") && !lines.may_take(RUN, "rich", "poor"));
+        drop(first);
+        assert!(!lines.may_take(RUN, "poor", "rich"));
+        assert!(lines.may_take(RUN, "poor", "poor") && lines.may_take(RUN, "new", "poor"));
+    }
+
+    #[test]
     fn a_line_stops_only_the_logins_that_share_its_limit_and_server() {
         let (lines, mut waiter) = (Lines::default(), Waiter::default());
         assert!(poll_once(pin!(waiter.become_first(&lines, &role("app")))).is_some());
-        let is_stopped =
-            |run, name: &str| lines.find_reached(run, &[ConnectionLimit::Server, role(name).limit]).is_some();
+        let is_stopped = |run, name: &str| {
+            lines.find_reached(run, name, &[ConnectionLimit::Server, role(name).limit]).is_some()
+        };
         assert!(is_stopped(RUN, "app"));
         assert!(!is_stopped(RUN, "other") && !is_stopped(Run { started: 2, ..RUN }, "app"));
         waiter.leave_line();

@@ -11,6 +11,7 @@ use session::tags::{backend, frontend};
 use tokio::time::Instant;
 use tokio_rustls::TlsConnector;
 
+use super::lines::Lines;
 use super::scram::{Exchange, Keys, OK, SASL, SASL_CONTINUE, SASL_FINAL};
 use super::{Connection, Credentials, LoggedIn, LoginError};
 use crate::agents::Target;
@@ -38,6 +39,7 @@ pub(super) async fn log_in(
     target: &Target,
     credentials: &Credentials,
     connector: &TlsConnector,
+    lines: &Lines,
 ) -> Result<LoggedIn, LoginError> {
     let opened = Instant::now();
     let name = ServerName::try_from(target.host.clone()).map_err(io::Error::other)?;
@@ -68,8 +70,17 @@ pub(super) async fn log_in(
     let database_oid = path.ok().and_then(|path| database_oid_in(&path));
     let pid = Rc::new(Fields(key.bytes()).u32().ok_or(LoginError::Protocol)?.cast_signed());
     let Server { stream, parameters, notices } = server;
-    let connection =
-        Connection { stream, run: target.run, permit: None, opened, pid, key, address: target.server, name };
+    let connection = Connection {
+        stream,
+        run: target.run,
+        permit: None,
+        opened,
+        pid,
+        key,
+        address: target.server,
+        name,
+        _holding: lines.count_connection(target.run, &credentials.startup.user),
+    };
     Ok(LoggedIn {
         connection,
         login: Login { database_oid, lowers_durability, ..Login::new(target.id, parameters) },
