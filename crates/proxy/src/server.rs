@@ -36,7 +36,7 @@ const ATTACHING_AT_ONCE: usize = 16;
 /// After this time, a slow login lets another one begin, so that a few cannot hold up all sessions.
 const ATTACH_TURN: Duration = Duration::from_millis(500);
 const ATTACH_TIMEOUT: Duration = Duration::from_secs(10);
-/// After this time, a slow login loses its turn as the first of a line, so that it cannot hold up the others.
+/// After this time, the slow first login of a line dissolves it, so that it cannot hold up the others.
 const LINE_TURN: Duration = Duration::from_secs(2);
 const TERMINATE: [u8; 5] = [frontend::TERMINATE, 0, 0, 0, 4];
 /// The agent announces an open run when it has signalled PostgreSQL, which then needs a moment to reload.
@@ -188,6 +188,7 @@ impl Servers {
         {
             return Err(LoginError::Full(Box::new(full), None));
         }
+        let has_replacement = waiter.replaced.is_some();
         if let Some(replaced) = waiter.replaced.take() {
             // PostgreSQL closes its side when the place is free.
             Box::pin(stream::close(replaced, &TERMINATE)).await;
@@ -197,12 +198,15 @@ impl Servers {
         let outcome = if let Ok(outcome) = timeout(LINE_TURN, &mut attempt).await {
             outcome
         } else {
-            waiter.leave_line();
+            waiter.dissolve_lines(&self.lines);
             attempt.await
         };
         let outcome = outcome.map_err(|error| self.note_failure(target, &credentials.startup, error));
-        if !matches!(outcome, Err(LoginError::Full(..))) {
-            waiter.leave_line();
+        match &outcome {
+            Err(LoginError::Full(..)) => {}
+            // The shortage may be over, and a line would then make logins wait for each other.
+            Ok(_) if !has_replacement => waiter.dissolve_lines(&self.lines),
+            _ => waiter.leave_line(),
         }
         outcome.inspect(|server| self.agents.backends.add(target.agent, &server.connection.pid))
     }

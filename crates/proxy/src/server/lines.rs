@@ -1,8 +1,9 @@
 //! The logins that wait for a place on a server, in one line for each role and limit that has been reached.
 //!
 //! The proxy counts no places, because other proxies and direct clients take them too. A line begins with a refusal,
-//! and ends with its last login. Only the first in a line asks the server again, or takes the place of a pool's
-//! connection. Roles have their own lines, because a first that may take no connection must not hold up other roles.
+//! and ends with its last login or when its first finds room. Only the first in a line asks the server again, or takes
+//! the place of a pool's connection. Roles have their own lines, because a first that may take no connection must not
+//! hold up other roles.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
@@ -10,7 +11,7 @@ use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use wire::proxy::{ConnectionLimit, Run};
 
@@ -42,7 +43,8 @@ pub(crate) struct Line {
     limit: ConnectionLimit,
     pub(crate) role: String,
     refused_at: Cell<Instant>,
-    first: Arc<Mutex<()>>,
+    /// It has one permit, and is closed when the line is dissolved.
+    first: Arc<Semaphore>,
     /// Since when the first one waits, and where it takes a connection to close.
     wish: RefCell<Option<(Instant, oneshot::Sender<Stream>)>>,
 }
@@ -50,7 +52,8 @@ pub(crate) struct Line {
 /// What one login keeps between its attempts.
 #[derive(Default)]
 pub(crate) struct Waiter {
-    turn: Option<(Rc<Line>, OwnedMutexGuard<()>)>,
+    /// Every login of a dissolved line has its turn, without a permit.
+    turn: Option<(Rc<Line>, Option<OwnedSemaphorePermit>)>,
     /// The connection whose place it has got. The next attempt closes it first.
     pub(super) replaced: Option<Stream>,
 }
@@ -61,7 +64,7 @@ impl Lines {
         all.retain(|line| line.strong_count() > 0);
         all.iter()
             .filter_map(Weak::upgrade)
-            .filter(|it| it.run == run && limits.contains(&it.limit))
+            .filter(|it| it.run == run && limits.contains(&it.limit) && !it.first.is_closed())
             .collect()
     }
 
@@ -106,7 +109,7 @@ impl Lines {
                 limit: full.limit.clone(),
                 role: full.role.clone(),
                 refused_at: Cell::new(full.at),
-                first: Arc::default(),
+                first: Arc::new(Semaphore::new(1)),
                 wish: RefCell::default(),
             });
             self.all.borrow_mut().push(Rc::downgrade(&line));
@@ -138,12 +141,24 @@ impl Waiter {
         self.turn = None;
     }
 
+    /// If it is the first of a line, all logins at that limit may ask the server. Those that are refused line up again.
+    pub(super) fn dissolve_lines(&mut self, lines: &Lines) {
+        if let Some((own, _permit)) = self.turn.take()
+            && !own.first.is_closed()
+        {
+            for line in lines.at(own.run, std::slice::from_ref(&own.limit)) {
+                line.first.close();
+                line.wish.take();
+            }
+        }
+    }
+
     /// Returns when the next attempt is due. Its client waits `since` then.
     pub(crate) async fn wait_for_place(&mut self, proxy: &Proxy, full: &Full, since: Instant) {
         let line = self.become_first(&proxy.servers.lines, full).await;
         let retry_at = line.refused_at.get() + RETRY_PAUSE;
         // An old refusal is no reason to close a connection.
-        if Instant::now() >= retry_at {
+        if line.first.is_closed() || Instant::now() >= retry_at {
             return;
         }
         if let Some(pools) = &proxy.pools {
@@ -160,7 +175,7 @@ impl Waiter {
         let line = lines.open(full);
         self.turn.take_if(|(own, _)| !Rc::ptr_eq(own, &line));
         if self.turn.is_none() {
-            let turn = Arc::clone(&line.first).lock_owned().await;
+            let turn = Arc::clone(&line.first).acquire_owned().await.ok();
             self.turn = Some((Rc::clone(&line), turn));
         }
         line
@@ -197,6 +212,28 @@ mod tests {
         first.leave_line();
         assert!(poll_once(third).is_none());
         assert!(poll_once(second).is_some());
+    }
+
+    #[test]
+    fn dissolved_lines_let_all_logins_go_and_stop_no_new_one() {
+        let lines = Lines::default();
+        let [own, foreign] =
+            ["app", "other"].map(|name| Full { limit: ConnectionLimit::Server, ..role(name) });
+        let [mut first, mut second, mut third, mut other] = <[Waiter; 4]>::default();
+        assert!(poll_once(pin!(first.become_first(&lines, &own))).is_some());
+        assert!(poll_once(pin!(other.become_first(&lines, &foreign))).is_some());
+        let mut second = pin!(second.become_first(&lines, &own));
+        let mut third = pin!(third.become_first(&lines, &own));
+        assert!(poll_once(second.as_mut()).is_none() && poll_once(third.as_mut()).is_none());
+        first.dissolve_lines(&lines);
+        assert!(poll_once(third).is_some() && poll_once(second).is_some());
+        let is_stopped = || lines.find_reached(RUN, "app", &[ConnectionLimit::Server]).is_some();
+        assert!(!is_stopped());
+
+        // A login of the old lines does not end a new one.
+        assert!(poll_once(pin!(first.become_first(&lines, &own))).is_some());
+        other.dissolve_lines(&lines);
+        assert!(is_stopped());
     }
 
     #[test]
