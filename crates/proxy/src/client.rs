@@ -23,7 +23,7 @@ use crate::relay::{Relay, Source};
 use crate::server::lines::Waiter;
 use crate::server::{Backoff, Credentials, LoggedIn, LoginError};
 use crate::sessions::DatabaseKey;
-use crate::{cancel, stream};
+use crate::{cancel, places, stream};
 use authentication::Authenticated;
 use connection::Connection;
 use refusal::Refusal;
@@ -151,7 +151,7 @@ async fn log_in(
     let _awaited_by_drain = Rc::clone(&proxy.begun_logins);
     let deadline = Instant::now() + proxy.flags.hold_timeout;
     let mut hold = Hold { proxy, deadline, backoff: Backoff::default(), obstacle: None };
-    let Authenticated { keys, access, facts, password, accepted } =
+    let Authenticated { keys, access, facts, checked_on, password, accepted } =
         authentication::authenticate(&mut hold, connection, &startup, slot).await?;
     if !proxy.admits_clients.get() {
         return Err(Refusal::Terminating);
@@ -165,6 +165,8 @@ async fn log_in(
     // A login trigger must run for each client, and a reset would remove what it has set.
     let pools = proxy.pools.as_ref().filter(|_| !facts.has_login_trigger);
     let Some(pool) = pools.map(|pools| pools.admit(&credentials, facts.rights, password)) else {
+        let carried = places::let_carried_sessions_pass(proxy, &credentials, checked_on, facts.free_places);
+        hold.attempt(&target, carried).await;
         let LoggedIn { connection, login, notices } =
             log_in_to_server(&mut hold, target, &credentials).await?;
         let source = Source::Own(connection);
@@ -196,7 +198,6 @@ async fn log_in_to_server(
 ) -> Result<LoggedIn, Refusal> {
     let (proxy, since, mut waiter) = (hold.proxy, Instant::now(), Waiter::default());
     loop {
-        hold.attempt(&target, proxy.places.let_carried_sessions_pass(&target)).await;
         let was_first = waiter.is_first(target.run);
         let outcome = hold.attempt(&target, proxy.servers.log_in(&target, credentials, &mut waiter)).await;
         match outcome {

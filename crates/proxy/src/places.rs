@@ -1,39 +1,44 @@
 //! Gives the sessions that have a connection of their own their places on a new primary, before new logins.
 //!
-//! A session needs a connection only for its next request, but by then new logins could have filled the server. So
-//! the proxy logs idle sessions in at once, a few at a time. Counting places instead would need the limits of the
-//! server, the role and the database, and the connections of everybody else.
+//! A session needs a connection only for its next request, but by then new logins could have filled the server. So a
+//! new login that finds too few free places calls the idle sessions at that limit, and waits while they log in.
+//! Otherwise nothing happens. The count is an estimate, so it refuses nobody: only PostgreSQL does.
 
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::HashMap;
+use std::pin::pin;
 use std::rc::Rc;
 use std::time::Duration;
 
 use session::RunId;
 use tokio::sync::{Semaphore, oneshot, watch};
 use tokio::task::JoinSet;
-use tokio::time::timeout_at;
+use tokio::time::{Instant, timeout_at};
+use wire::proxy::ConnectionLimit;
 
-use crate::agents::{Route, Target};
+use crate::agents::Route;
 use crate::process::Proxy;
 use crate::server::lines::Waiter;
-use crate::server::{Credentials, LoggedIn};
+use crate::server::{Credentials, LoggedIn, in_turn};
 
 /// How many idle sessions log in at once. More would lengthen the pause of those that have a request.
 const IDLE_AT_ONCE: usize = 4;
-/// How long after its opening a primary is kept for carried sessions, whose logins can hang.
+/// How long after their call new logins wait for sessions, whose logins can hang.
 const HEAD_START: Duration = Duration::from_secs(5);
 
+/// Sessions that share a limit, and the last primary on which they have a place or were refused one. Each has a
+/// receiver. The value says when they were called.
+type Group = watch::Sender<Option<Instant>>;
+
 pub(crate) struct Places {
-    /// Each session has a receiver for the last primary on which it has a place, or was refused one.
-    by_run: RefCell<BTreeMap<RunId, watch::Sender<()>>>,
+    groups: RefCell<HashMap<(RunId, ConnectionLimit), Group>>,
     idle_turns: Semaphore,
 }
 
 /// One session's place on the primary.
 pub(crate) struct Place {
     run: RunId,
-    holder: watch::Receiver<()>,
+    groups: [watch::Receiver<Option<Instant>>; 3],
     reservation: Option<Reservation>,
 }
 
@@ -44,44 +49,72 @@ pub(crate) struct Reservation {
     login: JoinSet<Option<LoggedIn>>,
 }
 
-impl Places {
-    pub(crate) fn new() -> Self {
-        Self { by_run: RefCell::default(), idle_turns: Semaphore::new(IDLE_AT_ONCE) }
+/// A new login calls this before it takes a place. `free` is what the primary `run` had at each of its limits.
+pub(crate) async fn let_carried_sessions_pass(
+    proxy: &Proxy,
+    credentials: &Credentials,
+    run: RunId,
+    free: [Option<i32>; 3],
+) {
+    if credentials.route != Route::Write || credentials.is_privileged {
+        return;
     }
-
-    pub(crate) fn hold(&self, run: RunId) -> Place {
-        let mut by_run = self.by_run.borrow_mut();
-        by_run.retain(|_, holders| holders.receiver_count() > 0);
-        Place { run, holder: by_run.entry(run).or_default().subscribe(), reservation: None }
-    }
-
-    /// A new login calls this before it takes a place on `target`.
-    pub(crate) async fn let_carried_sessions_pass(&self, target: &Target) {
-        if target.route == Route::Write {
-            let _ = timeout_at(target.since + HEAD_START, self.wait_for_earlier(target.id)).await;
-        }
-    }
-
-    async fn wait_for_earlier(&self, run: RunId) {
-        let earlier: Vec<_> = self.by_run.borrow().range(..run).map(|(_, holders)| holders.clone()).collect();
-        for holders in earlier {
-            holders.closed().await;
+    // The other proxies are taken to need as many places as this one.
+    let proxies = proxy.agents.other_proxies().len() + 1;
+    let logins = Rc::strong_count(&proxy.begun_logins) - 1;
+    for (limit, free) in credentials.limits().iter().zip(free) {
+        let Some(free) = free else { continue };
+        let room = (usize::try_from(free).unwrap_or(0) / proxies).saturating_sub(logins);
+        for group in proxy.places.without_room(run, limit, room) {
+            let earlier_call = *group.borrow();
+            let called_at = earlier_call.unwrap_or_else(|| {
+                let now = Instant::now();
+                group.send_replace(Some(now));
+                proxy.sessions.wake_all();
+                now
+            });
+            let _ = timeout_at(called_at + HEAD_START, group.closed()).await;
         }
     }
 }
 
+impl Places {
+    pub(crate) fn new() -> Self {
+        Self { groups: RefCell::default(), idle_turns: Semaphore::new(IDLE_AT_ONCE) }
+    }
+
+    pub(crate) fn hold(&self, run: RunId, limits: [ConnectionLimit; 3]) -> Place {
+        let mut all = self.groups.borrow_mut();
+        all.retain(|_, group| group.receiver_count() > 0);
+        let groups = limits.map(|limit| all.entry((run, limit)).or_default().subscribe());
+        Place { run, groups, reservation: None }
+    }
+
+    /// The sessions at `limit` that have no place on `run` yet, if they are more than `room`.
+    fn without_room(&self, run: RunId, limit: &ConnectionLimit, room: usize) -> Vec<Group> {
+        let all = self.groups.borrow();
+        let carried = || all.iter().filter(|((on, at), _)| *on < run && at == limit).map(|(_, group)| group);
+        let count: usize = carried().map(Group::receiver_count).sum();
+        if count > room { carried().cloned().collect() } else { Vec::new() }
+    }
+}
+
 impl Place {
-    /// Begins a login if the open primary `run` is a new one.
+    /// Begins a login if the open primary `run` is a new one, and the session has been called.
     pub(crate) fn follow(&mut self, proxy: &Rc<Proxy>, credentials: &Rc<Credentials>, run: RunId) {
         if run == self.run {
             return;
         }
-        let earlier = std::mem::replace(self, proxy.places.hold(run)).holder;
+        self.reservation = None;
+        if self.groups.iter().all(|group| group.borrow().is_none()) {
+            return;
+        }
+        let earlier = std::mem::replace(self, proxy.places.hold(run, credentials.limits())).groups;
         let (proxy, credentials) = (Rc::clone(proxy), Rc::clone(credentials));
         let ((idle, has_request), mut login) = (oneshot::channel(), JoinSet::new());
         login.spawn_local(async move {
             let _earlier = earlier;
-            let _turn = tokio::select! {
+            let turn = tokio::select! {
                 biased;
                 _ = has_request => None,
                 turn = proxy.places.idle_turns.acquire() => turn.ok(),
@@ -90,13 +123,15 @@ impl Place {
                 return None;
             }
             // After a refusal, the session tries again with its next request. So an idle one stands in no line.
-            proxy.servers.attach(run, &credentials, &mut Waiter::default()).await.ok()
+            let mut waiter = Waiter::default();
+            let attempts = pin!(proxy.servers.attach(run, &credentials, &mut waiter));
+            in_turn(turn, attempts).await.ok()
         });
         self.reservation = Some(Reservation { idle, login });
     }
 
-    pub(crate) fn take_reservation(&mut self) -> Option<Reservation> {
-        self.reservation.take()
+    pub(crate) fn take_reservation(&mut self, run: RunId) -> Option<Reservation> {
+        self.reservation.take().filter(|_| self.run == run)
     }
 }
 
@@ -112,21 +147,22 @@ impl Reservation {
 
 #[cfg(test)]
 mod tests {
-    use std::pin::pin;
-
     use super::*;
-    use crate::fixtures::poll_once;
 
     #[test]
-    fn a_login_waits_only_for_the_sessions_of_earlier_primaries() {
+    fn only_sessions_of_earlier_primaries_that_do_not_fit_their_limit_are_called() {
         let places = Places::new();
-        let [oldest, older, _current] = [1, 2, 3].map(|run| places.hold(RunId(run)));
-        assert!(poll_once(pin!(places.wait_for_earlier(RunId(1)))).is_some());
-        let mut login = pin!(places.wait_for_earlier(RunId(3)));
-        for place in [oldest, older] {
-            assert!(poll_once(login.as_mut()).is_none());
-            drop(place);
-        }
-        assert!(poll_once(login).is_some());
+        let role = |name: &str| ConnectionLimit::Role(name.to_owned());
+        let [oldest, _older, _current] = [(1, "a"), (2, "b"), (3, "a")].map(|(run, name)| {
+            let database = ConnectionLimit::Database("app".to_owned());
+            places.hold(RunId(run), [ConnectionLimit::Server, role(name), database])
+        });
+        let called = |limit: ConnectionLimit, room: usize| -> usize {
+            places.without_room(RunId(3), &limit, room).iter().map(Group::receiver_count).sum()
+        };
+        assert_eq!([2, 1].map(|room| called(ConnectionLimit::Server, room)), [0, 2]);
+        assert_eq!([1, 0].map(|room| called(role("a"), room)), [0, 1]);
+        drop(oldest);
+        assert_eq!(called(ConnectionLimit::Server, 1), 0);
     }
 }

@@ -104,8 +104,8 @@ impl Relay {
             resolve_commits: proxy.flags.resolve_commits && credentials.route == Route::Write,
             rules: Rules::default(),
         };
-        let place =
-            (pool.is_none() && credentials.route == Route::Write).then(|| proxy.places.hold(login.run));
+        let place = (pool.is_none() && credentials.route == Route::Write)
+            .then(|| proxy.places.hold(login.run, credentials.limits()));
         mailbox.post(Notice::Wake);
         Self {
             proxy,
@@ -197,6 +197,7 @@ impl Relay {
         if let Some(place) = &mut self.place
             && self.primary.phase == Phase::Open
             && !self.is_closed
+            && !matches!(self.server, Server::Attaching(_))
         {
             place.follow(&self.proxy, &self.credentials, self.primary.run);
         }
@@ -252,6 +253,9 @@ impl Relay {
                 Poll::Ready(Ok(LoggedIn { connection, login, .. })) => {
                     (self.run, self.was_cancelled) = (Some(connection.run), false);
                     self.server = Server::Attached(connection);
+                    if let Some(place) = &mut self.place {
+                        *place = self.proxy.places.hold(login.run, self.credentials.limits());
+                    }
                     self.step(Input::Attached(login));
                 }
                 Poll::Ready(Err(reason)) => {
@@ -360,8 +364,7 @@ impl Relay {
     }
 
     fn attach(&mut self, run: RunId) {
-        self.keep_place();
-        let reservation = self.place.as_mut().and_then(Place::take_reservation);
+        let reservation = self.place.as_mut().and_then(|place| place.take_reservation(run));
         let (proxy, credentials) = (Rc::clone(&self.proxy), Rc::clone(&self.credentials));
         self.server = Server::Attaching(match self.pool.clone() {
             None => Box::pin(async move {

@@ -252,16 +252,21 @@ impl Servers {
             if !self.agents.is_unchanged(&target) {
                 continue;
             }
-            let mut attempt = pin!(timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials, waiter)));
-            let early = timeout(ATTACH_TURN, &mut attempt).await;
-            drop(turn);
-            match if let Ok(outcome) = early { outcome } else { attempt.await } {
+            let attempt = pin!(timeout(ATTACH_TIMEOUT, self.log_in(&target, credentials, waiter)));
+            match in_turn(turn, attempt).await {
                 Ok(Ok(server)) => return Ok(server),
                 Ok(Err(error)) if !self.may_pass(&error, &target) => return Err(error),
                 _ => backoff.pause(&self.agents).await,
             }
         }
     }
+}
+
+/// Keeps `turn` while `login` runs, but at most for [`ATTACH_TURN`].
+pub(crate) async fn in_turn<T, F: Future>(turn: T, mut login: Pin<&mut F>) -> F::Output {
+    let early = timeout(ATTACH_TURN, &mut login).await;
+    drop(turn);
+    if let Ok(outcome) = early { outcome } else { login.await }
 }
 
 /// The pauses between the attempts of one login.

@@ -149,6 +149,8 @@ pub struct LoginFacts {
     pub has_login_trigger: bool,
     /// The role may use reserved connections, so it can get in while others wait for a place.
     pub is_privileged: bool,
+    /// About how many more connections the server, the role and the database allow. `None` if no limit is known.
+    pub free_places: [Option<i32>; 3],
 }
 
 /// One postmaster's time as primary, or as standby.

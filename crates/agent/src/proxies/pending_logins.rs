@@ -59,6 +59,7 @@ impl PendingLogins {
             rights: login.rights_digest,
             has_login_trigger: login.has_login_trigger,
             is_privileged: login.is_privileged,
+            free_places: login.free_places,
         };
         let admitted = ClientFinal::parse(client_final.as_bytes())
             .map_err(malformed)

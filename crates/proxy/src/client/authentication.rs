@@ -7,10 +7,10 @@ use std::time::Duration;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use listener::ConnectionSlot;
-use session::message;
 use session::scram::{Binding, ClientFinal, ClientFirst, InitialResponse, MECHANISM, MECHANISM_PLUS};
 use session::startup::Startup;
 use session::tags::backend;
+use session::{RunId, message};
 use tokio::time::{timeout, timeout_at};
 use wire::proxy::{LoginFacts, Reply, Request};
 
@@ -27,6 +27,8 @@ pub(super) struct Authenticated {
     pub(super) keys: Keys,
     pub(super) access: Rc<ClientAccess>,
     pub(super) facts: LoginFacts,
+    /// The primary that `facts` describe.
+    pub(super) checked_on: RunId,
     pub(super) password: PasswordCheck,
     /// The messages that tell the client of its success.
     pub(super) accepted: Vec<u8>,
@@ -65,7 +67,7 @@ pub(super) async fn authenticate(
         address: connection.address,
         tls: connection.has_tls(),
     });
-    let (link, login, server_first) = ask_for_challenge(hold, slot, &access, first.bare).await?;
+    let (checked_on, link, login, server_first) = ask_for_challenge(hold, slot, &access, first.bare).await?;
     connection.send(&authentication(SASL_CONTINUE, &server_first)).await?;
 
     let last = connection.read_sasl_response().await?;
@@ -79,7 +81,7 @@ pub(super) async fn authenticate(
             let accepted = [authentication(SASL_FINAL, &server_final), authentication(OK, "")].concat();
             let keys = Keys::take(&mut client_key, &mut server_key);
             let password = PasswordCheck::new(startup, &server_first);
-            Ok(Authenticated { keys, access, facts, password, accepted })
+            Ok(Authenticated { keys, access, facts, checked_on, password, accepted })
         }
         Some((_, Reply::Refused { sqlstate, message, hint })) => {
             Err(Refusal::ByAgent { sqlstate, message, hint })
@@ -88,14 +90,14 @@ pub(super) async fn authenticate(
     }
 }
 
-/// Returns the connection to the agent, the login's id there, and the `server-first-message`. A login keeps its turn
-/// while it asks again, so that later ones do not pass it.
+/// Returns the primary, the connection to its agent, the login's id there, and the `server-first-message`. A login
+/// keeps its turn while it asks again, so that later ones do not pass it.
 async fn ask_for_challenge(
     hold: &mut Hold<'_>,
     slot: &ConnectionSlot,
     access: &ClientAccess,
     client_first_bare: &str,
-) -> Result<(Rc<Link>, u64, String), Refusal> {
+) -> Result<(RunId, Rc<Link>, u64, String), Refusal> {
     let Proxy { agents, limits, .. } = hold.proxy;
     let queued = limits.queue.join(slot).ok_or_else(|| {
         let waiting = limits.queue.length();
@@ -109,7 +111,9 @@ async fn ask_for_challenge(
         if let Some(link) = agents.link_to(&target) {
             let answer = hold.attempt(&target, access.begin_login(agents, &link, client_first_bare)).await;
             match answer.flatten() {
-                Some((login, Reply::Challenge { server_first })) => return Ok((link, login, server_first)),
+                Some((login, Reply::Challenge { server_first })) => {
+                    return Ok((target.id, link, login, server_first));
+                }
                 Some((_, Reply::Refused { sqlstate, message, hint })) => {
                     return Err(Refusal::ByAgent { sqlstate, message, hint });
                 }

@@ -21,7 +21,7 @@ const WHAT: &str = "read a role's right to log in";
 
 /// Names arrive as bytes, because PostgreSQL compares those of a startup message without converting them.
 /// `pg_has_role` cannot stand for `+group`, because it is true for every superuser. `dathasloginevt` is new in
-/// PostgreSQL 17.
+/// PostgreSQL 17, and `reserved_connections` in 16. `pg_stat_activity` would compute far more than the counts need.
 const QUERY: &str = "\
 WITH RECURSIVE account AS (
     SELECT * FROM pg_authid WHERE rolname = convert_from($1, getdatabaseencoding())
@@ -43,10 +43,18 @@ SELECT current_setting('hba_file'),
            ARRAY(SELECT s::text FROM pg_db_role_setting AS s
                   WHERE setdatabase IN (0, d.oid) AND setrole IN (0, a.oid) ORDER BY 1)), 0),
        coalesce((to_jsonb(d) -> 'dathasloginevt')::bool, false),
-       coalesce(a.rolsuper, false)
+       coalesce(a.rolsuper, false),
+       current_setting('max_connections')::int - current_setting('superuser_reserved_connections')::int
+           - coalesce(current_setting('reserved_connections', true)::int, 0) - used.of_server::int,
+       nullif(a.rolconnlimit, -1) - used.of_role::int,
+       nullif(d.datconnlimit, -1) - used.of_database::int
   FROM (VALUES (1)) AS one
   LEFT JOIN account AS a ON true
-  LEFT JOIN pg_database AS d ON d.datname = convert_from($2, getdatabaseencoding())";
+  LEFT JOIN pg_database AS d ON d.datname = convert_from($2, getdatabaseencoding()),
+  LATERAL (SELECT count(*), count(*) FILTER (WHERE pg_stat_get_backend_userid(id) = a.oid),
+                  count(*) FILTER (WHERE pg_stat_get_backend_dbid(id) = d.oid)
+             FROM pg_stat_get_backend_idset() AS id
+            WHERE pg_stat_get_backend_dbid(id) <> 0) AS used (of_server, of_role, of_database)";
 
 #[derive(Debug, Clone, Copy)]
 pub struct Attempt<'a> {
@@ -109,6 +117,8 @@ pub struct PendingLogin {
     pub has_login_trigger: bool,
     /// The role may use connections that are reserved.
     pub is_privileged: bool,
+    /// How many more connections the server, the role and the database allow. Workers count as connections.
+    pub free_places: [Option<i32>; 3],
 }
 
 impl Logins {
@@ -169,6 +179,7 @@ impl Logins {
             rights_digest,
             has_login_trigger,
             is_privileged,
+            free_places: [column(WHAT, &row, 12)?, column(WHAT, &row, 13)?, column(WHAT, &row, 14)?],
         })
     }
 
