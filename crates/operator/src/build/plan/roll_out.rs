@@ -159,9 +159,11 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use super::super::tests::{healthy, leave_electorates};
+    use std::time::Duration;
+
+    use super::super::tests::{healthy, leave_electorates, make_plan};
     use super::*;
-    use crate::dereference::obstacle::PodObstacle;
+    use crate::dereference::{obstacle::PodObstacle, pool_id::PoolId};
 
     fn find_broken_pod(facts: &ClusterFacts, target: &str, given_up: Option<&str>) -> Option<PodDeletion> {
         super::find_broken_pod(facts, &Targets::of_default_pool(target, given_up))
@@ -223,6 +225,53 @@ mod tests {
         assert_eq!(step(&facts), ("pg-0".into(), true));
         updated(&mut facts, "pg-0");
         assert_eq!(decide_roll_out(&facts, "new"), RollOutStep::Done);
+    }
+
+    /// `pg-0` has switched over to `pg-1`, and has just turned unready, because it starts as a standby.
+    fn after_switchover() -> ClusterFacts {
+        let mut facts = ClusterFacts { leadership: Leadership::of("pg-1", true), ..healthy(3) };
+        updated(&mut facts, "pg-1");
+        updated(&mut facts, "pg-2");
+        leave_electorates(&mut facts, "pg-1");
+        let former = former_leader(&mut facts);
+        (former.ready, former.unready_for) = (false, Duration::from_secs(1));
+        facts
+    }
+
+    fn former_leader(facts: &mut ClusterFacts) -> &mut MemberFacts {
+        facts.members.get_mut("pg-0").unwrap()
+    }
+
+    #[test]
+    fn a_former_leader_is_replaced_without_becoming_ready_as_a_standby() {
+        let plan = make_plan(&after_switchover(), &Targets::of_default_pool("new", None));
+        assert_eq!(plan.delete.unwrap().pod, "pg-0");
+        assert!(plan.instructions.handover_away.contains("pg-0"), "it must not join the electorate");
+        assert_eq!(plan.outgoing, ["pg-0"], "its successor gets a dry run");
+    }
+
+    #[test]
+    fn k16_an_unready_former_leader_stays_if_it_is_needed_or_at_work() {
+        let changes: [fn(&mut ClusterFacts); 11] = [
+            |facts| facts.leadership = Leadership::of("pg-1", false),
+            |facts| facts.leadership = Leadership::of("pg-0", true),
+            |facts| facts.members.get_mut("pg-2").unwrap().ready = false,
+            |facts| facts.members.get_mut("pg-2").unwrap().hash = Some("old".into()),
+            |facts| leave_electorates(facts, "pg-2"),
+            |facts| facts.in_any_electorate.extend(["pg-0".to_owned()]),
+            |facts| facts.refused_successors.extend([(PoolId::Default, "a quota".to_owned())]),
+            |facts| former_leader(facts).recovering = true,
+            |facts| former_leader(facts).terminating = true,
+            |facts| former_leader(facts).unready_for = Duration::ZERO,
+            |facts| former_leader(facts).unready_for = Duration::from_secs(5),
+        ];
+        for (number, change) in changes.into_iter().enumerate() {
+            let mut facts = after_switchover();
+            change(&mut facts);
+            let plan = make_plan(&facts, &Targets::of_default_pool("new", None));
+            assert_eq!(plan.delete, None, "change {number}");
+            assert!(plan.instructions.handover_away.is_empty(), "change {number}");
+        }
     }
 
     #[test]
