@@ -140,6 +140,12 @@ impl MemberFacts {
     pub fn is_pod_ready(&self) -> bool {
         self.ready && self.unready_side_cars.is_none()
     }
+
+    /// Only a pod that runs, stays and has no known obstacle counts.
+    pub fn has_turned_unready_within(&self, limit: Duration) -> bool {
+        let runs = !self.never_started && !self.terminating && self.obstacle.is_none();
+        !self.ready && runs && !self.unready_for.is_zero() && self.unready_for < limit
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -30,8 +30,10 @@ pub(super) fn check_steps(
 /// The pod that a step replaces now or soon, unless that pod is broken anyway.
 pub(super) fn guarded_pod<'a>(facts: &ClusterFacts, step: &'a Disruption) -> Option<&'a String> {
     let pod = step.deleted_pod().map(|deletion| &deletion.pod).or(step.leaving())?;
-    // A pod that only lacks a token heals by itself in the end.
-    (facts.member(pod)?.ready || matches!(step, Disruption::RenewToken(_))).then_some(pod)
+    // A pod that only lacks a token heals by itself in the end, and so does a former leader that starts as a standby.
+    let heals = matches!(step, Disruption::RenewToken(_))
+        || (matches!(step, Disruption::RollOut { .. }) && !facts.is_passive(pod));
+    (facts.member(pod)?.ready || heals).then_some(pod)
 }
 
 fn find_objection(facts: &ClusterFacts, targets: &Targets, step: &Disruption) -> Option<Disruption> {

@@ -5,11 +5,17 @@
 //! switchover. The StatefulSet has the update strategy `OnDelete`, so Kubernetes replaces no pod by itself.
 //! Passive members take no part in this.
 
+use std::time::Duration;
+
 use api::WhenShort;
 
 use super::{actions::PodDeletion, targets::Targets, template::ROLL_OUT_TIMEOUT};
 use crate::dereference::facts::{ClusterFacts, MemberFacts};
 use crate::dereference::leadership::Leadership;
+
+/// A former leader is unready while it starts as a standby. If that takes longer, it may be recovering or rewinding,
+/// which a new pod would have to repeat.
+const STANDBY_START_TIME: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RollOutStep {
@@ -89,7 +95,7 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     if old.is_empty() {
         return RollOutStep::Done;
     }
-    for pod in &wanted {
+    for pod in wanted.iter().filter(|pod| old != [*pod] || !may_go_unready(facts, pod)) {
         let state = match facts.members.get(pod) {
             None => "is being made",
             Some(member) if member.terminating => "is stopping",
@@ -134,6 +140,16 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
     replace(facts, pod, may_stop(facts, pod, leader))
 }
 
+/// Whether the last outdated member is replaced although it is unready, as a leader is after its switchover. If the
+/// roll-out waited for it, it would join the electorate only to leave it again.
+fn may_go_unready(facts: &ClusterFacts, pod: &str) -> bool {
+    let is_starting = |it: &MemberFacts| it.has_turned_unready_within(STANDBY_START_TIME) && !it.recovering;
+    facts.leadership.accepts_writes()
+        && !facts.leadership.is_leader(pod)
+        && !facts.in_any_electorate.contains(pod)
+        && facts.members.get(pod).is_some_and(is_starting)
+}
+
 fn replace(facts: &ClusterFacts, pod: &String, may_stop: bool) -> RollOutStep {
     let delete = may_stop.then(|| PodDeletion {
         pod: pod.clone(),
@@ -159,8 +175,6 @@ fn may_stop(facts: &ClusterFacts, pod: &String, leader: &String) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
-
     use super::super::tests::{healthy, leave_electorates, make_plan};
     use super::*;
     use crate::dereference::{obstacle::PodObstacle, pool_id::PoolId};

@@ -77,8 +77,7 @@ pub fn decide_stop(facts: &ClusterFacts) -> Scaling {
 }
 
 fn is_ready_soon(member: &MemberFacts) -> bool {
-    let runs = !member.never_started && !member.terminating && member.obstacle.is_none();
-    member.ready || (runs && !member.unready_for.is_zero() && member.unready_for < UNREADY_TOLERANCE)
+    member.ready || member.has_turned_unready_within(UNREADY_TOLERANCE)
 }
 
 #[cfg(test)]
