@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use api::{PostgresCluster, PostgresClusterSpec, names};
+use futures::future::join_all;
 use jiff::{SignedDuration, Timestamp};
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
@@ -122,7 +123,18 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         calls.get::<StatefulSet>(namespace, &stateful_set),
         calls.get::<ConfigMap>(namespace, &templates),
     )?;
-    let pools = Box::pin(pool_objects::read(calls, resource, stateful_set.as_ref(), &claims)).await?;
+    let pods: Vec<Pod> = pods
+        .into_iter()
+        .filter(|pod| pod.metadata.name.as_deref().is_some_and(|pod| PoolId::of_pod(cluster, pod).is_some()))
+        .collect();
+    let last_good = template_memory::all_last_good(templates.as_ref());
+    let (pools, references, named_secrets, account_created, nodes) = tokio::try_join!(
+        Box::pin(pool_objects::read(calls, resource, stateful_set.as_ref(), &claims)),
+        Box::pin(references::read(calls, namespace, spec.pod_template.as_ref(), &last_good)),
+        Box::pin(read_named_secrets(calls, namespace, cluster, spec)),
+        Box::pin(tokens::read_account_creation(calls, namespace, cluster)),
+        Box::pin(async { Ok::<_, CallError>(read_nodes(calls, &pods).await) }),
+    )?;
     let stateful_set = stateful_set.filter(|set| !pool_objects::is_of_other_cluster(set, resource));
     let settings = if needs_settings(resource, templates.as_ref()) || may_be_site(&record) {
         calls.get::<ConfigMap>(namespace, &names::settings(cluster)).await?
@@ -137,17 +149,9 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         secret(names::superuser_secret(cluster)),
         secret(names::app_secret(cluster)),
     )?;
-    let pods: Vec<Pod> = pods
-        .into_iter()
-        .filter(|pod| pod.metadata.name.as_deref().is_some_and(|pod| PoolId::of_pod(cluster, pod).is_some()))
-        .collect();
     let hosts = read_hosts(calls, &pods, &claims).await;
-    let nodes = read_nodes(calls, &pods).await;
     let stateful_sets: Vec<_> = stateful_set.iter().chain(pools.stateful_sets.values()).collect();
     let warnings = read_warnings(calls, namespace, &pods, &stateful_sets).await;
-    let last_good = template_memory::all_last_good(templates.as_ref());
-    let references =
-        Box::pin(references::read(calls, namespace, spec.pod_template.as_ref(), &last_good)).await?;
     let has_data = matches!(&record, RecordRead::Known(it) if it.record().phase.has_data());
     let restore_source = match &spec.bootstrap.restore {
         Some(restore) if !has_data => Box::pin(restore_source::read(calls, namespace, restore)).await?,
@@ -160,14 +164,14 @@ pub async fn read_objects(calls: &Calls, cluster: &PostgresCluster) -> Result<Ob
         _ => None,
     };
     Ok(ObservedObjects {
-        named_secrets: read_named_secrets(calls, namespace, cluster, spec).await?,
+        named_secrets,
         restore_source,
         restore_backup,
         nodes,
         hosts,
         warnings,
         references,
-        account_created: Box::pin(tokens::read_account_creation(calls, namespace, cluster)).await?,
+        account_created,
         record,
         stateful_set,
         pools,
@@ -252,12 +256,12 @@ async fn read_hosts(
 async fn read_nodes(calls: &Calls, pods: &[Pod]) -> BTreeMap<String, NodeLookup> {
     let of_pods = pods.iter().filter_map(|pod| pod.spec.as_ref()?.node_name.clone());
     let wanted: BTreeSet<String> = of_pods.collect();
-    let mut seen = BTreeMap::new();
-    for name in wanted {
+    let read = |name: String| async move {
         let node = calls.get_node(&name).await;
-        seen.insert(name, node);
-    }
-    seen
+        (name, node)
+    };
+    let reads: Vec<_> = wanted.into_iter().map(read).collect();
+    join_all(reads).await.into_iter().collect()
 }
 
 /// A `FailedCreate` warning older than this counts as resolved. The limit must be well above five minutes,
