@@ -19,8 +19,10 @@ const NEIGHBOURS: u32 = 250;
 /// How many of the neighbours are databases in the small input. Each takes 8 MB on every member.
 const SMALL_DATABASES: u32 = 5;
 const FIRST_NEIGHBOUR: &str = "neighbour";
+const COUNT_OPEN_ROLES: &str =
+    "SELECT count(*) FROM pg_roles WHERE rolcanlogin AND rolname ~ '^(early|late|neighbour[0-9]+)$'";
 
-/// Removes the resources afterwards, so that they are no load on later operations.
+/// Removes the resources afterwards and waits until their roles are closed, so that they are no load on later operations.
 pub(super) async fn measure(round: &Round<'_>, cluster: &Cluster) -> Result<()> {
     if !round.wants_any(&BESIDE_ONE) && !round.wants_any(&BESIDE_MANY) {
         return Ok(());
@@ -39,7 +41,12 @@ pub(super) async fn measure(round: &Round<'_>, cluster: &Cluster) -> Result<()> 
         let objects = resources(round.world, &cluster.namespace, kind);
         objects.delete_collection(&DeleteParams::default(), &ListParams::default()).await?;
     }
-    wait_for_all(round, cluster, "the resources are gone", |_| false).await
+    wait_for_all(round, cluster, "the resources are gone", |_| false).await?;
+    let are_closed = async || {
+        let open = sql(round.world, cluster, COUNT_OPEN_ROLES).await?;
+        wait::when(open == "0", || format!("{open} can log in"))
+    };
+    round.until("the roles are closed", are_closed).await
 }
 
 async fn measure_pair(round: &Round<'_>, cluster: &Cluster, pair: [Operation; 2], name: &str) -> Result<()> {
