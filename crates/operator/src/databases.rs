@@ -14,6 +14,7 @@ mod drops;
 mod failures;
 mod finalizer;
 mod login_secret;
+mod recent_reads;
 mod reconcile;
 mod requests;
 mod resource;

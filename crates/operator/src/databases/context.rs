@@ -9,7 +9,7 @@ use api::databases::ClusterReference;
 use kubernetes::{Calls, events::EventRecorder};
 use parking_lot::Mutex;
 
-use super::checked_verifiers::CheckedVerifiers;
+use super::{checked_verifiers::CheckedVerifiers, recent_reads::RecentReads};
 use crate::watches::ClusterKey;
 
 pub struct DatabasesContext {
@@ -18,6 +18,7 @@ pub struct DatabasesContext {
     /// Maps a cluster to the namespaces of the roles and databases that refer to it.
     pub(super) referenced_clusters: Mutex<HashMap<ClusterKey, BTreeSet<String>>>,
     pub(super) round_locks: RoundLocks,
+    pub(super) recent: RecentReads,
     pub(super) verifiers: CheckedVerifiers,
 }
 
@@ -41,6 +42,7 @@ impl DatabasesContext {
             events,
             referenced_clusters: Mutex::default(),
             round_locks: RoundLocks::default(),
+            recent: RecentReads::default(),
             verifiers: CheckedVerifiers::default(),
         }
     }

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use api::{
     PostgresDatabase, PostgresRole,
-    databases::ClusterReference,
+    databases::{ClusterReference, Kind},
     names::{self, labels},
 };
 use futures::future::BoxFuture;
-use k8s_openapi::api::core::v1::Secret;
+use k8s_openapi::{api::core::v1::Secret, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::{
     Client, ResourceExt as _,
     core::PartialObjectMeta,
@@ -19,6 +19,7 @@ use kubernetes::Guarded;
 
 use super::{
     context::DatabasesContext,
+    recent_reads::Changed,
     reconcile::{Error, reconcile, reconcile_resources},
 };
 use crate::{
@@ -34,9 +35,11 @@ impl Reconciler for DatabasesContext {
 
     fn watch(self: &Arc<Self>, client: &Client, namespace: Option<&str>) -> Controller<ClusterMetadata> {
         let config = watcher::Config::default();
-        let roles = note_references(Arc::clone(self), |role: &PostgresRole| role.spec.cluster.clone());
-        let databases =
-            note_references(Arc::clone(self), |database: &PostgresDatabase| database.spec.cluster.clone());
+        let roles =
+            note_references(Arc::clone(self), Kind::Role, |role: &PostgresRole| role.spec.cluster.clone());
+        let databases = note_references(Arc::clone(self), Kind::Database, |database: &PostgresDatabase| {
+            database.spec.cluster.clone()
+        });
         // If a cluster's last role or database was deleted while no operator ran, the Secret that listed it,
         // `<cluster>-databases`, is outdated. Only the watch on Secrets then triggers the empty list.
         let secrets_context = Arc::clone(self);
@@ -46,7 +49,7 @@ impl Reconciler for DatabasesContext {
                 name: of.get(labels::DATABASES)?.clone(),
                 namespace: of.get(labels::DATABASES_NAMESPACE).cloned(),
             };
-            note_reference(&secrets_context, secret.namespace(), cluster)
+            note_reference(&secrets_context, Changed::Secret, &secret.metadata, cluster)
         };
         // The Secrets of roles copy their hosts and `ca.crt` from the Secret `<cluster>-app`.
         let app_secrets = |secret: PartialObjectMeta<Secret>| {
@@ -83,19 +86,22 @@ impl Reconciler for DatabasesContext {
 /// Returns a watch mapper that remembers which cluster a resource refers to, and queues that cluster.
 fn note_references<K: CustomResource>(
     context: Arc<DatabasesContext>,
+    kind: Kind,
     cluster: impl Fn(&K) -> ClusterReference + Send + Sync + 'static,
 ) -> impl Fn(Guarded<K>) -> Option<ObjectRef<ClusterMetadata>> + Send + Sync + 'static {
     move |resource| {
         let resource = unreadable::or_outline(&resource)?;
-        note_reference(&context, resource.namespace(), cluster(&resource))
+        note_reference(&context, Changed::Resource(kind), K::meta(&resource), cluster(&resource))
     }
 }
 
 fn note_reference(
     context: &DatabasesContext,
-    namespace: Option<String>,
+    what: Changed,
+    object: &ObjectMeta,
     cluster: ClusterReference,
 ) -> Option<ObjectRef<ClusterMetadata>> {
-    let (namespace, name) = context.note_reference(namespace?, cluster);
-    Some(ObjectRef::new(&name).within(&namespace))
+    let key = context.note_reference(object.namespace.clone()?, cluster);
+    context.recent.note_change(&key, what, object);
+    Some(ObjectRef::new(&key.1).within(&key.0))
 }

@@ -74,6 +74,10 @@ impl Failures {
         self.of_resources.get(resource.uid())
     }
 
+    pub(super) fn is_empty(&self) -> bool {
+        self.first.is_none()
+    }
+
     pub(super) fn into_first(self) -> Option<CallError> {
         self.first
     }

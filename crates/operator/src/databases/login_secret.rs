@@ -39,13 +39,15 @@ impl Password {
     }
 }
 
-/// Reads the Secrets of a cluster's roles with one request for each namespace, and returns them by namespace and
-/// name. A Secret that is not among them may still exist, for example without the operator's labels.
+/// By namespace and name. A Secret that is not among them may still exist, for example without the operator's labels.
+pub(super) type ListedSecrets = HashMap<(String, String), Secret>;
+
+/// Reads the Secrets of a cluster's roles with one request for each namespace.
 pub(super) async fn list_secrets(
     calls: &Calls,
     cluster: &str,
     namespaces: &BTreeSet<String>,
-) -> HashMap<(String, String), Secret> {
+) -> ListedSecrets {
     let selector = format!("{}={cluster},{}", labels::DATABASES, labels::ROLE_RESOURCE);
     let mut listed = HashMap::new();
     for namespace in namespaces {

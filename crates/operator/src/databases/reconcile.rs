@@ -21,6 +21,7 @@ use super::{
     drops::{self, ObjectFate},
     failures::{Failure, Failures},
     finalizer, login_secret,
+    recent_reads::{Changed, Reads},
     requests::{self, ResourceRequest},
     resource::{Resource, ResourceRefusal, report_on, resources},
     status::write_status,
@@ -115,7 +116,8 @@ impl Round<'_> {
             databases_secret::published_list(last.as_ref()).namespaces.unwrap_or_default().of_resources;
         let from = from.iter().chain(&cluster.spec.database_namespaces).chain(known.values());
         let from: BTreeSet<String> = from.cloned().collect();
-        let (mut roles, mut databases, mut unreadable) = Box::pin(self.read_resources(&from)).await?;
+        let (reads, mut unreadable) = Box::pin(self.reuse_or_read(cluster, &from)).await?;
+        let Reads { mut roles, mut databases, mut secrets } = reads;
         let found = resources(&roles, &databases);
         let is_cluster_deleted = cluster.metadata.deletion_timestamp.is_some();
         // Set finalizers before any slow or fallible step, because a user may delete the resource at any
@@ -176,8 +178,8 @@ impl Round<'_> {
 
         let before = databases_secret::published_list(existing.as_ref());
         let kinds = (roles.as_slice(), databases.as_slice());
-        let gather =
-            requests::gather_requests((self.context, &mut self.failures), cluster, kinds, &address, &before);
+        let round = (self.context, &mut self.failures);
+        let gather = requests::gather_requests(round, cluster, kinds, &mut secrets, &address, &before);
         let (mut wanted, mut requests) = Box::pin(gather).await;
         if let Some(namespaces) = &mut wanted.namespaces {
             namespaces.incomplete |= !unreadable.is_empty();
@@ -195,18 +197,30 @@ impl Round<'_> {
         if published && all.is_empty() && unreadable.is_empty() {
             return Ok(None);
         }
-        // Refused resources come last, because there can be any number of them.
-        requests.sort_by_key(|request| (!is_allowed(cluster, &request.resource), request.digest.is_err()));
-        for request in requests {
-            self.conclude(cluster, request).await;
-        }
+        let awaits_leader = requests.iter().any(|request| request.awaits_leader(cluster));
+        self.conclude_all(cluster, requests).await;
         let has_user_password = roles.iter().any(|role| role.spec.password_secret.is_some());
-        Ok(Some(Action::requeue(match (published, has_user_password) {
-            (false, _) => SHORT_INTERVAL,
-            (true, true) => USER_PASSWORD_INTERVAL,
-            (true, false) if !unreadable.is_empty() => MISSING_RIGHTS_INTERVAL,
-            (true, false) => IDLE_INTERVAL,
-        })))
+        let is_complete = unreadable.is_empty();
+        if awaits_leader && is_complete && self.failures.is_empty() && !found.iter().any(Resource::is_deleted)
+        {
+            self.context.recent.keep(cluster, Reads { roles, databases, secrets });
+        }
+        Ok(Some(Action::requeue(interval(published, has_user_password, is_complete))))
+    }
+
+    /// Also returns the namespaces that could not be read.
+    async fn reuse_or_read(
+        &mut self,
+        cluster: &PostgresCluster,
+        from: &BTreeSet<String>,
+    ) -> Result<(Reads, Vec<String>), CallError> {
+        let DatabasesContext { calls, recent, .. } = self.context;
+        if let Some(reads) = Box::pin(recent.take(calls, cluster, from)).await {
+            return Ok((reads, Vec::new()));
+        }
+        recent.start_anew(cluster, from);
+        let (roles, databases, unreadable) = self.read_resources(from).await?;
+        Ok((Reads { roles, databases, secrets: None }, unreadable))
     }
 
     /// Takes every drop that is not wanted now out of the leader's list. Only then does it end the deletion
@@ -250,6 +264,14 @@ impl Round<'_> {
             }
         }
         kept.iter().map(|(resource, _)| resource.uid().to_owned()).collect()
+    }
+
+    async fn conclude_all(&mut self, cluster: &PostgresCluster, mut requests: Vec<ResourceRequest>) {
+        // Refused resources come last, because there can be any number of them.
+        requests.sort_by_key(|request| (!is_allowed(cluster, &request.resource), request.digest.is_err()));
+        for request in requests {
+            self.conclude(cluster, request).await;
+        }
     }
 
     /// Reports the result of a request, or ends the deletion of its resource.
@@ -341,7 +363,10 @@ impl Round<'_> {
             None => outcome,
         };
         let write = write_status(&self.context.calls, self.cluster, resource, secret, &outcome);
-        self.failures.attempt(resource, "write the status", write).await;
+        if self.failures.attempt(resource, "write the status", write).await == Some(true) {
+            let cluster = (self.namespace.to_owned(), self.cluster.to_owned());
+            self.context.recent.note_change(&cluster, Changed::Resource(resource.kind), &resource.metadata);
+        }
     }
 
     /// Returns the roles and databases of the cluster, and the namespaces that could not be read. Resources
@@ -388,6 +413,15 @@ impl Round<'_> {
         roles.sort_by_key(|role| (role.creation_timestamp(), role.uid()));
         databases.sort_by_key(|database| (database.creation_timestamp(), database.uid()));
         Ok((roles, databases, unreadable))
+    }
+}
+
+fn interval(is_published: bool, has_user_password: bool, is_complete: bool) -> Duration {
+    match (is_published, has_user_password) {
+        (false, _) => SHORT_INTERVAL,
+        (true, true) => USER_PASSWORD_INTERVAL,
+        (true, false) if !is_complete => MISSING_RIGHTS_INTERVAL,
+        (true, false) => IDLE_INTERVAL,
     }
 }
 

@@ -16,7 +16,7 @@ use super::{
     context::DatabasesContext,
     databases_secret::digest_of,
     failures::Failures,
-    login_secret,
+    login_secret::{self, ListedSecrets},
     resource::{Resource, ResourceRefusal, report_on, resources},
     role_request::RoleRequest,
 };
@@ -44,11 +44,12 @@ impl ResourceRequest {
 }
 
 /// Builds the list for the leader, and writes the Secret of each role that can log in. `published` is the
-/// list that the leader has now.
+/// list that the leader has now. If `secrets` is `None`, it is filled with the roles' Secrets.
 pub(super) async fn gather_requests(
     (context, failures): (&DatabasesContext, &mut Failures),
     cluster: &PostgresCluster,
     (roles, databases): (&[PostgresRole], &[PostgresDatabase]),
+    secrets: &mut Option<ListedSecrets>,
     address: &ClusterAddress,
     published: &WantedObjects,
 ) -> (WantedObjects, Vec<ResourceRequest>) {
@@ -65,14 +66,17 @@ pub(super) async fn gather_requests(
     wanted.generations =
         admitted.filter_map(|it| Some((it.uid().to_owned(), it.metadata.generation?))).collect();
     let (role_resources, database_resources) = all.split_at(roles.len());
-    let DatabasesContext { calls, verifiers, .. } = context;
+    let calls = &context.calls;
     let with_logins = roles
         .iter()
         .zip(role_resources)
         .filter(|(role, resource)| role.spec.login && !refusals.contains_key(resource.uid()))
         .map(|(_, resource)| resource.namespace().to_owned())
         .collect::<BTreeSet<_>>();
-    let secrets = login_secret::list_secrets(calls, &cluster.name_any(), &with_logins).await;
+    let secrets = match secrets {
+        Some(listed) => listed,
+        None => secrets.insert(login_secret::list_secrets(calls, &cluster.name_any(), &with_logins).await),
+    };
     let mut requests = Vec::new();
     for (role, resource) in roles.iter().zip(role_resources) {
         let mut mark = mark(cluster, resource);
@@ -80,7 +84,7 @@ pub(super) async fn gather_requests(
         let is_published = published.roles.iter().any(|before| before.mark.uid == resource.uid());
         let listed_secret =
             secrets.get(&(resource.namespace().to_owned(), names::login_secret(resource.object_name())));
-        let request = RoleRequest { cluster, role, resource, mark, is_published, listed_secret, verifiers };
+        let request = RoleRequest { cluster, role, resource, mark, is_published, listed_secret, context };
         let mut hints = Vec::from_iter(undeclared_database(cluster, role, resource, database_resources));
         let prepared = match refusals.get(resource.uid()) {
             Some(refusal) => Err(refusal.clone()),

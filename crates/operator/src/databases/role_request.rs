@@ -15,10 +15,11 @@ use kubernetes::{Calls, FieldManager};
 use postgres::catalog::scram::Verifier;
 
 use super::{
-    checked_verifiers::CheckedVerifiers,
+    context::DatabasesContext,
     databases_secret::digest_of,
     failures::Failures,
     login_secret::{self, Password},
+    recent_reads::{Changed, key_of},
     resource::{Resource, ResourceRefusal, report_on},
 };
 use crate::build::secrets::{ClusterAddress, stray_characters, template};
@@ -33,7 +34,7 @@ pub(super) struct RoleRequest<'a> {
     pub(super) is_published: bool,
     /// The role's Secret, if this reconciliation has read it already.
     pub(super) listed_secret: Option<&'a Secret>,
-    pub(super) verifiers: &'a CheckedVerifiers,
+    pub(super) context: &'a DatabasesContext,
 }
 
 pub(super) struct PreparedRole {
@@ -124,8 +125,9 @@ impl RoleRequest<'_> {
         // The proxy refuses replication connections.
         let direct = (role.spec.replication == Some(true)).then(|| address.bypassing_proxy(self.cluster));
         let address = direct.as_ref().unwrap_or(address);
+        let DatabasesContext { verifiers, recent, .. } = self.context;
         let (mut secret, verifier) =
-            login_secret::build_secret(role, &resource.name, existing, &password, address, self.verifiers);
+            login_secret::build_secret(role, &resource.name, existing, &password, address, verifiers);
         hints.extend(
             role.spec
                 .secret_template
@@ -136,7 +138,10 @@ impl RoleRequest<'_> {
         if role.metadata.namespace == self.cluster.metadata.namespace {
             self.cluster.spec.common_metadata.add_to(&mut secret.metadata);
         }
-        let write = calls.apply(FieldManager::OPERATOR, &secret);
+        let write = async {
+            recent.note_change(&key_of(self.cluster), Changed::Secret, &secret.metadata);
+            calls.apply(FieldManager::OPERATOR, &secret).await
+        };
         let is_written = login_secret::is_current(existing, &secret)
             || failures.attempt(resource, "write the role's Secret", write).await.is_some();
         Ok(if is_written && is_due {

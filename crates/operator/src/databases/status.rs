@@ -14,13 +14,14 @@ use super::{
     resource::Resource,
 };
 
+/// Returns whether the status has changed.
 pub(super) async fn write_status(
     calls: &Calls,
     cluster: &str,
     resource: &Resource,
     secret: Option<String>,
     outcome: &ResourceOutcome<'_>,
-) -> Result<(), CallError> {
+) -> Result<bool, CallError> {
     async fn apply<K>(calls: &Calls, resource: &Resource, status: &ObjectStatus) -> Result<(), CallError>
     where
         K: kube::Resource<DynamicType = (), Scope = kube::core::NamespaceResourceScope>,
@@ -37,7 +38,7 @@ pub(super) async fn write_status(
     }
     let status = &conditions::status(resource, cluster, secret, outcome, Timestamp::now());
     if resource.status == *status {
-        return Ok(());
+        return Ok(false);
     }
     let written = match resource.kind {
         Kind::Role => apply::<PostgresRole>(calls, resource, status).await,
@@ -45,7 +46,7 @@ pub(super) async fn write_status(
     };
     match written {
         // The resource was deleted meanwhile.
-        Err(error) if error.class() == ErrorClass::NotFound => Ok(()),
-        written => written,
+        Err(error) if error.class() == ErrorClass::NotFound => Ok(true),
+        written => written.map(|()| true),
     }
 }

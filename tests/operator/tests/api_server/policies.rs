@@ -331,10 +331,11 @@ async fn roles_and_databases_are_passed_on() {
         place.api().create(&PostParams::default(), &role).await.unwrap();
     }
     let calls = world.as_user(IDENTITY).await.calls;
-    let context =
-        DatabasesContext::new(calls.clone(), EventRecorder::new(calls, "matriarch-operator", "test"));
     let from: BTreeSet<String> = [world.namespace.clone(), apart.namespace.clone()].into();
     let pass_on = async || {
+        // No watch reports changes here, so each reconciliation starts without the lists of the last.
+        let events = EventRecorder::new(calls.clone(), "matriarch-operator", "test");
+        let context = DatabasesContext::new(calls.clone(), events);
         Box::pin(reconcile_resources(&context, &world.namespace, "pg", &from)).await.unwrap();
     };
     // A role's Secret gets a password only after the leader has accepted the role.
