@@ -119,14 +119,24 @@ impl Input {
             checksum.parse::<u128>().is_ok_and(|sum| sum > 0),
             "the checksum of {database} is {checksum:?}"
         );
-        let have_caught_up = async || {
-            let follow = sql(round.world, cluster, STANDBYS_FOLLOW).await?;
-            wait::when(follow == "t", || "a standby lags".to_owned())
-        };
-        round.until("the standbys have the rows", have_caught_up).await?;
-        run_in(round, cluster, &leader, &["sync", "--file-system", paths::PGDATA]).await?;
+        flush_members(round, cluster).await?;
         Ok(Rows { database, checksum })
     }
+}
+
+/// Lets every member write what it has to its disk, so that an operation does not pay for the one before it.
+pub(super) async fn flush_members(round: &Round<'_>, cluster: &Cluster) -> Result<()> {
+    let (leader, checkpoint) = (cluster.leader(round.world).await?, psql("postgres", &["CHECKPOINT"]));
+    run_in(round, cluster, &leader, &checkpoint).await?;
+    let have_caught_up = async || {
+        let follow = sql(round.world, cluster, STANDBYS_FOLLOW).await?;
+        wait::when(follow == "t", || "a standby lags".to_owned())
+    };
+    round.until("the standbys have the rows", have_caught_up).await?;
+    for member in cluster.snapshot(round.world).await?.members {
+        run_in(round, cluster, &member.name, &checkpoint).await?;
+    }
+    run_in(round, cluster, &leader, &["sync", "--file-system", paths::PGDATA]).await.map(drop)
 }
 
 /// What was loaded into one database.

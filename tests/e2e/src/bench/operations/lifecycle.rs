@@ -8,7 +8,7 @@ use api::requests::{Request as _, Restart};
 use serde_json::{Value, json};
 
 use super::catalog::{ADD_MEMBER, CREATE, DELETE, Group, Operation, RESTART, STOP_AND_START};
-use super::data::{FIRST_WRITE, Input, Rows};
+use super::data::{FIRST_WRITE, Input, Rows, flush_members};
 use super::round::Round;
 use super::{plugin, resources};
 use crate::cluster::{Cluster, merge};
@@ -33,6 +33,7 @@ pub(super) async fn measure(round: &Round<'_>) -> Result<()> {
         scale(round, &cluster, MEMBERS).await?;
     }
     Box::pin(resources::measure(round, &cluster)).await?;
+    flush_members(round, &cluster).await?;
     if round.wants(RESTART) {
         let before = cluster.snapshot(world).await?;
         let work = restart(round, &cluster, &before);
