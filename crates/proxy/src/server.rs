@@ -27,7 +27,7 @@ use crate::agents::{Agents, Route, Target};
 use crate::certificates::Certificates;
 use crate::metrics::Metrics;
 use crate::stream::{self, Stream};
-use lines::{Full, Lines, Waiter};
+use lines::{Full, Holding, Lines, Waiter};
 
 const MIN_RETRY_PAUSE: Duration = Duration::from_millis(20);
 const MAX_RETRY_PAUSE: Duration = Duration::from_millis(500);
@@ -76,7 +76,7 @@ pub(crate) struct Connection {
     pub(crate) address: SocketAddr,
     pub(crate) name: ServerName<'static>,
     /// See [`Lines::count_connection`].
-    _holding: Rc<()>,
+    _holdings: [Holding; 3],
 }
 
 pub(crate) struct LoggedIn {

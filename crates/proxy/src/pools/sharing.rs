@@ -45,7 +45,7 @@ impl Pools {
         for ((since, run), pool) in candidates {
             let may_take = |since: Instant| {
                 since.elapsed() >= SPARE_AFTER
-                    || proxy.servers.lines.may_take(full.run, &full.role, &pool.role)
+                    || proxy.servers.lines.may_take(full.run, &full.limit, &full.role, &pool.role)
             };
             if may_take(since) && pool.may_close(proxy, run).await {
                 let mut idle = pool.idle.borrow_mut();
@@ -126,7 +126,7 @@ impl Pool {
     async fn give_up(self: Rc<Self>, proxy: Rc<Proxy>, line: Rc<Line>, mut server: LoggedIn) {
         let (run, _permit) = (server.login.run, server.connection.permit.take());
         if self.may_close(&proxy, run).await
-            && proxy.servers.lines.may_take(server.connection.run, &line.role, &self.role)
+            && proxy.servers.lines.may_take(server.connection.run, &line.limit, &line.role, &self.role)
             && let Some(wish) = line.take_wish()
         {
             let _ = wish.send(server.connection.stream);

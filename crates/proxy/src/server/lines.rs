@@ -34,13 +34,15 @@ pub(crate) struct Full {
 #[derive(Default)]
 pub(crate) struct Lines {
     all: RefCell<Vec<Weak<Line>>>,
-    /// Each connection of the role to the server has a reference.
-    holdings: RefCell<HashMap<(Run, String), Rc<()>>>,
+    holdings: RefCell<HashMap<(Run, ConnectionLimit, String), Holding>>,
 }
+
+/// Each connection of a role that counts toward a limit has a reference.
+pub(super) type Holding = Rc<()>;
 
 pub(crate) struct Line {
     run: Run,
-    limit: ConnectionLimit,
+    pub(crate) limit: ConnectionLimit,
     pub(crate) role: String,
     refused_at: Cell<Instant>,
     /// It has one permit, and is closed when the line is dissolved.
@@ -74,19 +76,20 @@ impl Lines {
         Some(Full { run, limit: line.limit.clone(), role: role.to_owned(), at: line.refused_at.get() })
     }
 
-    /// A new connection counts for `role` while it keeps the result.
-    pub(super) fn count_connection(&self, run: Run, role: &str) -> Rc<()> {
+    /// A new connection counts for `role` at `limit` while it keeps the result.
+    pub(super) fn count_connection(&self, run: Run, limit: ConnectionLimit, role: &str) -> Holding {
         let mut holdings = self.holdings.borrow_mut();
         holdings.retain(|_, holding| Rc::strong_count(holding) > 1);
-        Rc::clone(holdings.entry((run, role.to_owned())).or_default())
+        Rc::clone(holdings.entry((run, limit, role.to_owned())).or_default())
     }
 
     /// Whether the role `taker` may have the place of a connection that `giver` still uses. Otherwise a role with many
     /// pools and long transactions would collect all places.
-    pub(crate) fn may_take(&self, run: Run, taker: &str, giver: &str) -> bool {
+    pub(crate) fn may_take(&self, run: Run, limit: &ConnectionLimit, taker: &str, giver: &str) -> bool {
         let holdings = self.holdings.borrow();
-        let held =
-            |role: &str| holdings.get(&(run, role.to_owned())).map_or(0, |it| Rc::strong_count(it) - 1);
+        let held = |role: &str| {
+            holdings.get(&(run, limit.clone(), role.to_owned())).map_or(0, |it| Rc::strong_count(it) - 1)
+        };
         taker == giver || held(giver) > held(taker)
     }
 
@@ -98,7 +101,9 @@ impl Lines {
         limits: &[ConnectionLimit],
     ) -> Option<(Instant, Rc<Line>)> {
         let waiting = self.at(run, limits).into_iter().filter_map(|line| Some((line.waits_since()?, line)));
-        waiting.filter(|(_, line)| self.may_take(run, &line.role, giver)).min_by_key(|(since, _)| *since)
+        waiting
+            .filter(|(_, line)| self.may_take(run, &line.limit, &line.role, giver))
+            .min_by_key(|(since, _)| *since)
     }
 
     fn open(&self, full: &Full) -> Rc<Line> {
@@ -239,11 +244,18 @@ mod tests {
     #[test]
     fn a_role_gives_only_to_itself_and_to_roles_that_have_fewer() {
         let lines = Lines::default();
-        let [first, _second, _third] = ["rich", "rich", "poor"].map(|role| lines.count_connection(RUN, role));
-        assert!(lines.may_take(RUN, "poor", "rich") && !lines.may_take(RUN, "rich", "poor"));
+        let [first, _second, _third] =
+            ["rich", "rich", "poor"].map(|role| lines.count_connection(RUN, ConnectionLimit::Server, role));
+        let may_take = |taker, giver| lines.may_take(RUN, &ConnectionLimit::Server, taker, giver);
+        assert!(may_take("poor", "rich") && !may_take("rich", "poor"));
+
+        let database = ConnectionLimit::Database("shop".to_owned());
+        let _in_database = lines.count_connection(RUN, database.clone(), "poor");
+        assert!(lines.may_take(RUN, &database, "rich", "poor"), "it has none in that database");
+
         drop(first);
-        assert!(!lines.may_take(RUN, "poor", "rich"));
-        assert!(lines.may_take(RUN, "poor", "poor") && lines.may_take(RUN, "new", "poor"));
+        assert!(!may_take("poor", "rich"));
+        assert!(may_take("poor", "poor") && may_take("new", "poor"));
     }
 
     #[test]

@@ -79,7 +79,9 @@ pub(super) async fn log_in(
         key,
         address: target.server,
         name,
-        _holding: lines.count_connection(target.run, &credentials.startup.user),
+        _holdings: credentials
+            .limits()
+            .map(|limit| lines.count_connection(target.run, limit, &credentials.startup.user)),
     };
     Ok(LoggedIn {
         connection,
