@@ -205,7 +205,7 @@ impl Servers {
         match &outcome {
             Err(LoginError::Full(..)) => {}
             // The shortage may be over, and a line would then make logins wait for each other.
-            Ok(_) if !has_replacement => waiter.dissolve_lines(&self.lines),
+            Ok(_) if !has_replacement => waiter.widen_line(),
             _ => waiter.leave_line(),
         }
         outcome.inspect(|server| self.agents.backends.add(target.agent, &server.connection.pid))

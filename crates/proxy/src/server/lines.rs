@@ -1,17 +1,18 @@
 //! The logins that wait for a place on a server, in one line for each role and limit that has been reached.
 //!
 //! The proxy counts no places, because other proxies and direct clients take them too. A line begins with a refusal,
-//! and ends with its last login or when its first finds room. Only the first in a line asks the server again, or takes
-//! the place of a pool's connection. Roles have their own lines, because a first that may take no connection must not
-//! hold up other roles.
+//! and ends when no login waits any more. Only the first in a line asks the server again, or takes the place of a
+//! pool's connection. But each login that finds room lets two more ask, until one is refused. Roles have their own
+//! lines, because a first that may take no connection must not hold up other roles.
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::pin::Pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::{AcquireError, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout_at};
 use wire::proxy::{ConnectionLimit, Run};
 
@@ -47,6 +48,8 @@ pub(crate) struct Line {
     refused_at: Cell<Instant>,
     /// It has one permit, and is closed when the line is dissolved.
     first: Arc<Semaphore>,
+    /// Each lets one login ask the server before it is the first.
+    passes: Semaphore,
     /// Since when the first one waits, and where it takes a connection to close.
     wish: RefCell<Option<(Instant, oneshot::Sender<Stream>)>>,
 }
@@ -54,11 +57,20 @@ pub(crate) struct Line {
 /// What one login keeps between its attempts.
 #[derive(Default)]
 pub(crate) struct Waiter {
-    /// Every login of a dissolved line has its turn, without a permit.
-    turn: Option<(Rc<Line>, Option<OwnedSemaphorePermit>)>,
+    turn: Option<(Rc<Line>, Turn)>,
     /// The connection whose place it has got. The next attempt closes it first.
     pub(super) replaced: Option<Stream>,
 }
+
+/// Why a login in a line may ask the server.
+enum Turn {
+    /// Every login of a dissolved line is a first, without a permit.
+    First { _permit: Option<OwnedSemaphorePermit> },
+    /// It keeps its position, in case it is refused.
+    Pass(Position),
+}
+
+type Position = Pin<Box<dyn Future<Output = Result<OwnedSemaphorePermit, AcquireError>>>>;
 
 impl Lines {
     fn at(&self, run: Run, limits: &[ConnectionLimit]) -> Vec<Rc<Line>> {
@@ -115,17 +127,26 @@ impl Lines {
                 role: full.role.clone(),
                 refused_at: Cell::new(full.at),
                 first: Arc::new(Semaphore::new(1)),
+                passes: Semaphore::new(0),
                 wish: RefCell::default(),
             });
             self.all.borrow_mut().push(Rc::downgrade(&line));
             line
         });
-        line.refused_at.set(line.refused_at.get().max(full.at));
+        if full.at > line.refused_at.get() {
+            line.refused_at.set(full.at);
+            line.passes.forget_permits(line.passes.available_permits());
+        }
         line
     }
 }
 
 impl Line {
+    fn dissolve(&self) {
+        self.first.close();
+        self.wish.take();
+    }
+
     fn waits_since(&self) -> Option<Instant> {
         self.wish.borrow().as_ref().filter(|(_, sender)| !sender.is_closed()).map(|(since, _)| *since)
     }
@@ -137,7 +158,7 @@ impl Line {
 }
 
 impl Waiter {
-    /// Whether it is the first of a line on this server.
+    /// Whether it is the first of a line on this server, or has a pass.
     pub(crate) fn is_first(&self, run: Run) -> bool {
         self.turn.as_ref().is_some_and(|(line, _)| line.run == run)
     }
@@ -146,14 +167,24 @@ impl Waiter {
         self.turn = None;
     }
 
+    /// Leaves its line after it has found a free place, and lets two other logins ask the server.
+    pub(super) fn widen_line(&mut self) {
+        let Some((line, turn)) = self.turn.take() else { return };
+        // The first also hands on its permit.
+        line.passes.add_permits(if matches!(turn, Turn::First { .. }) { 1 } else { 2 });
+        // A pass is left only if no login waits for one.
+        if line.passes.available_permits() > 0 {
+            line.dissolve();
+        }
+    }
+
     /// If it is the first of a line, all logins at that limit may ask the server. Those that are refused line up again.
     pub(super) fn dissolve_lines(&mut self, lines: &Lines) {
-        if let Some((own, _permit)) = self.turn.take()
+        if let Some((own, _turn)) = self.turn.take()
             && !own.first.is_closed()
         {
             for line in lines.at(own.run, std::slice::from_ref(&own.limit)) {
-                line.first.close();
-                line.wish.take();
+                line.dissolve();
             }
         }
     }
@@ -162,8 +193,9 @@ impl Waiter {
     pub(crate) async fn wait_for_place(&mut self, proxy: &Proxy, full: &Full, since: Instant) {
         let line = self.become_first(&proxy.servers.lines, full).await;
         let retry_at = line.refused_at.get() + RETRY_PAUSE;
+        let has_pass = matches!(self.turn, Some((_, Turn::Pass(_))));
         // An old refusal is no reason to close a connection.
-        if line.first.is_closed() || Instant::now() >= retry_at {
+        if has_pass || line.first.is_closed() || Instant::now() >= retry_at {
             return;
         }
         if let Some(pools) = &proxy.pools {
@@ -176,13 +208,26 @@ impl Waiter {
         }
     }
 
+    /// Returns earlier if it gets a pass.
     async fn become_first(&mut self, lines: &Lines, full: &Full) -> Rc<Line> {
         let line = lines.open(full);
         self.turn.take_if(|(own, _)| !Rc::ptr_eq(own, &line));
-        if self.turn.is_none() {
-            let turn = Arc::clone(&line.first).acquire_owned().await.ok();
-            self.turn = Some((Rc::clone(&line), turn));
+        if matches!(self.turn, Some((_, Turn::First { .. }))) {
+            return line;
         }
+        let mut position: Position = match self.turn.take() {
+            Some((_, Turn::Pass(position))) => position,
+            _ => Box::pin(Arc::clone(&line.first).acquire_owned()),
+        };
+        let first = tokio::select! {
+            biased;
+            permit = &mut position => Some(Turn::First { _permit: permit.ok() }),
+            Ok(pass) = line.passes.acquire() => {
+                pass.forget();
+                None
+            }
+        };
+        self.turn = Some((Rc::clone(&line), first.unwrap_or(Turn::Pass(position))));
         line
     }
 }
@@ -239,6 +284,29 @@ mod tests {
         assert!(poll_once(pin!(first.become_first(&lines, &own))).is_some());
         other.dissolve_lines(&lines);
         assert!(is_stopped());
+    }
+
+    #[test]
+    fn a_free_place_lets_two_logins_ask_and_a_refused_one_keeps_its_position() {
+        let (lines, full) = (Lines::default(), role("app"));
+        let [mut first, mut second, mut third, mut fourth] = <[Waiter; 4]>::default();
+        assert!(poll_once(pin!(first.become_first(&lines, &full))).is_some());
+        let mut asking = [&mut second, &mut third].map(|it| Box::pin(it.become_first(&lines, &full)));
+        assert!(asking.iter_mut().all(|it| poll_once(it.as_mut()).is_none()));
+        let mut fourth = pin!(fourth.become_first(&lines, &full));
+        assert!(poll_once(fourth.as_mut()).is_none());
+        first.widen_line();
+        assert!(asking.iter_mut().all(|it| poll_once(it.as_mut()).is_some()));
+        assert!(poll_once(fourth.as_mut()).is_none());
+        drop(asking);
+
+        let mut refused = Box::pin(third.become_first(&lines, &full));
+        assert!(poll_once(refused.as_mut()).is_none());
+        second.leave_line();
+        assert!(poll_once(fourth.as_mut()).is_none() && poll_once(refused.as_mut()).is_some());
+        drop(refused);
+        third.widen_line();
+        assert!(poll_once(fourth).is_some());
     }
 
     #[test]
