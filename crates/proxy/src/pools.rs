@@ -39,6 +39,8 @@ const PAUSE_AFTER_REFUSAL: Duration = Duration::from_secs(10);
 const LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 type PoolKey = (Route, Vec<u8>);
+/// See [`Connection::is_pinned`]. It ends with the connection.
+type IsPinned = Weak<Cell<bool>>;
 
 pub(crate) struct Pools {
     size: usize,
@@ -61,7 +63,7 @@ pub(crate) struct Pool {
     /// Its connections count towards these limits.
     limits: [ConnectionLimit; 3],
     /// Those in use too.
-    connections: RefCell<Vec<(RunId, Weak<i32>)>>,
+    connections: RefCell<Vec<(RunId, IsPinned)>>,
     waiting: Gauge,
     /// The one that was used last is at the end.
     idle: RefCell<Vec<(Instant, LoggedIn)>>,
@@ -186,6 +188,7 @@ impl Pool {
         login: Login,
         now: Instant,
     ) {
+        connection.is_pinned.set(false);
         let retires = self.is_old(&connection, now) && self.password.allow_close(now);
         if self.has_current_rights(&connection) && !retires {
             self.update_greeting(&login);
@@ -195,6 +198,7 @@ impl Pool {
 
     /// Lets another session have the place of one that keeps its connection, if there is room for both.
     pub(crate) fn pin(&self, connection: &mut Connection) {
+        connection.is_pinned.set(true);
         if connection.permit.as_ref().is_some_and(|permit| Arc::ptr_eq(permit.semaphore(), &self.permits))
             && let Ok(permit) = Arc::clone(&self.pinned_permits).try_acquire_owned()
         {
@@ -214,6 +218,15 @@ impl Pool {
 
     fn connections_to(&self, run: RunId) -> usize {
         self.connections.borrow().iter().filter(|(to, it)| *to == run && it.strong_count() > 0).count()
+    }
+
+    /// Those that another session can expect to get.
+    fn unpinned_connections_to(&self, run: RunId) -> usize {
+        let connections = self.connections.borrow();
+        connections
+            .iter()
+            .filter(|(to, it)| *to == run && it.upgrade().is_some_and(|is_pinned| !is_pinned.get()))
+            .count()
     }
 
     fn is_old(&self, connection: &Connection, now: Instant) -> bool {
@@ -271,7 +284,8 @@ impl Pool {
         attended: &Attended,
     ) -> Result<LoggedIn, String> {
         let can_wait = || {
-            self.connections_to(run) > 0 && !self.shortage(run).sessions.iter().any(|claim| claim.needs_new)
+            self.unpinned_connections_to(run) > 0
+                && !self.shortage(run).sessions.iter().any(|claim| claim.needs_new)
         };
         let mut waiter = Waiter::default();
         loop {
@@ -317,7 +331,7 @@ impl Pool {
         let is_current = self.has_current_rights(connection);
         if is_current {
             self.greetings.borrow_mut().insert(login.run, login.clone());
-            self.connections.borrow_mut().push((login.run, Rc::downgrade(&connection.pid)));
+            self.connections.borrow_mut().push((login.run, Rc::downgrade(&connection.is_pinned)));
         }
         is_current
     }

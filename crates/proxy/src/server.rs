@@ -4,7 +4,7 @@ pub(crate) mod lines;
 mod login;
 pub(crate) mod scram;
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
@@ -68,6 +68,8 @@ pub(crate) struct Connection {
     pub(crate) run: Run,
     /// That of its pool, while a session has the connection.
     pub(crate) permit: Option<OwnedSemaphorePermit>,
+    /// Whether a session keeps it between transactions. Its pool has a weak reference.
+    pub(crate) is_pinned: Rc<Cell<bool>>,
     /// When its login began.
     pub(crate) opened: Instant,
     /// The server process. Weak references tell whether the connection still exists.

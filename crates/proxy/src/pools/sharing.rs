@@ -141,9 +141,10 @@ impl Pool {
         Some((*since, server.login.run))
     }
 
-    /// Sessions with an old password could open no connection again, so they keep their last one.
+    /// Sessions with an old password could open no connection again, so they keep their last unpinned one.
     async fn may_close(&self, proxy: &Proxy, run: RunId) -> bool {
-        let is_allowed = || self.connections_to(run) > 1 || self.password.allow_close(Instant::now());
+        let is_allowed =
+            || self.unpinned_connections_to(run) > 1 || self.password.allow_close(Instant::now());
         if is_allowed() {
             return true;
         }

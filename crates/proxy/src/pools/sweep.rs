@@ -54,7 +54,7 @@ impl Pool {
         self.idle.borrow_mut().retain_mut(|(since, server)| {
             let is_due = since.elapsed() >= limit || self.is_old(&server.connection, now);
             // Sessions with an old password can go on with one connection, and another proxy needs the room.
-            let is_spare = is_at_limit && self.connections_to(server.login.run) > 1;
+            let is_spare = is_at_limit && self.unpinned_connections_to(server.login.run) > 1;
             let closes = is_due && (!has_clients || is_spare || self.password.allow_close(now));
             !closes && is_current(server.login.run) && server.is_usable()
         });

@@ -74,6 +74,7 @@ pub(super) async fn log_in(
         stream,
         run: target.run,
         permit: None,
+        is_pinned: Rc::default(),
         opened,
         pid,
         key,
