@@ -117,6 +117,8 @@ pub struct MemberFacts {
     pub never_started: bool,
     pub obstacle: Option<PodObstacle>,
     pub age: Duration,
+    /// How long the PostgreSQL container has run since its last start.
+    pub running_for: Duration,
     /// How long the pod has been unready while its PostgreSQL container runs. A restart of the container
     /// resets this time. Meaningless for a ready pod.
     pub unready_for: Duration,
@@ -557,6 +559,7 @@ fn member_facts(
                 obstacle: PodObstacle::of_ending(pod, terminating_for, observed)
                     .or_else(|| (!is_pod_ready).then(why_unready).flatten()),
                 age,
+                running_for: running_since(pod).map_or(Duration::ZERO, since),
                 unready_for: unready_since(pod).map_or(Duration::ZERO, since),
                 recovering: report.is_some_and(|member| member.recovering),
                 keeps_failing: matches!(
@@ -584,9 +587,11 @@ fn deletion_requested_at(pod: &Pod) -> Option<Time> {
 /// When the PostgreSQL container started or the pod's readiness last changed, whichever is later. `None` if
 /// the container is not running.
 fn unready_since(pod: &Pod) -> Option<&Time> {
-    let status = pod.status.as_ref()?;
-    let container = status.container_statuses.iter().flatten().find(|it| it.name == names::CONTAINER)?;
-    let started = container.state.as_ref()?.running.as_ref()?.started_at.as_ref();
-    let ready = status.conditions.iter().flatten().find(|condition| condition.type_ == "Ready");
-    started.max(ready.and_then(|ready| ready.last_transition_time.as_ref()))
+    let ready = pod.status.as_ref()?.conditions.iter().flatten().find(|it| it.type_ == "Ready");
+    Some(running_since(pod)?).max(ready.and_then(|ready| ready.last_transition_time.as_ref()))
+}
+
+fn running_since(pod: &Pod) -> Option<&Time> {
+    let mut containers = pod.status.as_ref()?.container_statuses.iter().flatten();
+    containers.find(|it| it.name == names::CONTAINER)?.state.as_ref()?.running.as_ref()?.started_at.as_ref()
 }

@@ -143,7 +143,11 @@ pub fn decide_roll_out(facts: &ClusterFacts, targets: &Targets) -> RollOutStep {
 /// Whether the last outdated member is replaced although it is unready, as a leader is after its switchover. If the
 /// roll-out waited for it, it would join the electorate only to leave it again.
 fn may_go_unready(facts: &ClusterFacts, pod: &str) -> bool {
-    let is_starting = |it: &MemberFacts| it.has_turned_unready_within(STANDBY_START_TIME) && !it.recovering;
+    // A restarted container may be rewinding or cloning long before it reports that it is `recovering`.
+    let has_restarted = |it: &MemberFacts| it.running_for < it.unready_for + STANDBY_START_TIME;
+    let is_starting = |it: &MemberFacts| {
+        it.has_turned_unready_within(STANDBY_START_TIME) && !it.recovering && !has_restarted(it)
+    };
     facts.leadership.accepts_writes()
         && !facts.leadership.is_leader(pod)
         && !facts.in_any_electorate.contains(pod)
@@ -249,6 +253,7 @@ mod tests {
         leave_electorates(&mut facts, "pg-1");
         let former = former_leader(&mut facts);
         (former.ready, former.unready_for) = (false, Duration::from_secs(1));
+        former.running_for = former.age;
         facts
     }
 
@@ -266,7 +271,7 @@ mod tests {
 
     #[test]
     fn k16_an_unready_former_leader_stays_if_it_is_needed_or_at_work() {
-        let changes: [fn(&mut ClusterFacts); 11] = [
+        let changes: [fn(&mut ClusterFacts); 12] = [
             |facts| facts.leadership = Leadership::of("pg-1", false),
             |facts| facts.leadership = Leadership::of("pg-0", true),
             |facts| facts.members.get_mut("pg-2").unwrap().ready = false,
@@ -275,6 +280,7 @@ mod tests {
             |facts| facts.in_any_electorate.extend(["pg-0".to_owned()]),
             |facts| facts.refused_successors.extend([(PoolId::Default, "a quota".to_owned())]),
             |facts| former_leader(facts).recovering = true,
+            |facts| former_leader(facts).running_for = Duration::from_secs(2),
             |facts| former_leader(facts).terminating = true,
             |facts| former_leader(facts).unready_for = Duration::ZERO,
             |facts| former_leader(facts).unready_for = Duration::from_secs(5),
