@@ -72,11 +72,10 @@ pub(crate) async fn scenario(cluster: &TestCluster) -> Result<()> {
 
 /// The leader tries a refused drop again after each change of the list. The next change must end that wait.
 async fn add_role_beside_stuck_drop(cluster: &TestCluster, mut wanted: WantedObjects) -> Result<()> {
-    const POLLS_OF_A_WAIT: usize = 25;
-    let count_polls = || {
-        let steps = cluster.steps.last(usize::MAX);
-        steps.iter().filter(|it| it.ends_with("sql: find the clients of a database")).count()
-    };
+    const IS_WAITING: &str = "SELECT EXISTS (SELECT FROM pg_stat_activity
+                               WHERE pid <> pg_backend_pid() AND query LIKE '%AND backend_type = _client backend_)')";
+    // A wait that runs to its end is logged as a refusal.
+    let count_refusals = || cluster.member("pg-0").log(true).matches(r#""resource":"stuck""#).count();
     let (name, owner) = ("stuck".to_owned(), "shop".to_owned());
     wanted.databases.push(WantedDatabase { mark: mark("stuck"), name, owner, ..WantedDatabase::default() });
     request(cluster, &mut wanted, "one more");
@@ -86,15 +85,22 @@ async fn add_role_beside_stuck_drop(cluster: &TestCluster, mut wanted: WantedObj
     request(cluster, &mut wanted, "refused");
     await_attempt(cluster, "refused").await?;
 
-    let before = count_polls();
     request(cluster, &mut wanted, "again");
-    until("the second wait", || if count_polls() > before { Ok(()) } else { Err("no poll".to_owned()) })
-        .await?;
+    await_attempt(cluster, "again").await?;
+    let before = count_refusals();
+    ensure!(before > 0, "the first refusal is not in the log");
+    let observer = Session::open(&cluster.member("pg-0").layout, WAIT_TIMEOUT).await?;
+    let second_wait = async {
+        while !observer.value::<bool>("find the leader's wait", IS_WAITING, &[]).await? {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(WAIT_TIMEOUT, second_wait).await??;
     wanted.roles.push(role("s", "new"));
     request(cluster, &mut wanted, "new role");
     await_attempt(cluster, "new role").await?;
-    let polls = count_polls() - before;
-    ensure!(polls < POLLS_OF_A_WAIT, "the new role has waited for {polls} polls of the drop");
+    ensure!(count_refusals() == before, "the new role has waited until the drop was refused again");
     Ok(())
 }
 
