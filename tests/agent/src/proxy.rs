@@ -105,6 +105,7 @@ const LONG_TESTS: &[(&str, Test)] = &[
     ("pooling-scan", |it| Box::pin(pool_upkeep::an_idle_client_repeats_a_failed_first_scan(it))),
     ("pooling-failover", |it| Box::pin(pool_upkeep::logins_across_a_failover_stay_within_the_pool(it))),
     ("overload-proxies", |it| Box::pin(overload::another_proxy_gives_up_its_idle_connection(it))),
+    ("overload-pinned", |it| Box::pin(overload::an_old_password_keeps_its_last_shared_connection(it))),
     ("sidecar", |it| Box::pin(logins::a_sidecar_serves_only_its_pod(it))),
     ("sidecar-limit", |it| Box::pin(agent_port::one_sidecar_too_many_is_refused(it))),
     ("login-new-authority", |it| Box::pin(logins::a_login_outlives_a_change_of_authorities(it))),

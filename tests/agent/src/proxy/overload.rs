@@ -155,6 +155,29 @@ pub(super) async fn another_proxy_gives_up_its_idle_connection(cluster: &Proxied
     idle.run("SELECT 1").await.map(drop)
 }
 
+pub(super) async fn an_old_password_keeps_its_last_shared_connection(cluster: &ProxiedCluster) -> Result<()> {
+    const BACKEND: &str = "SELECT pg_backend_pid()";
+    // A refused login waits for longer than a connection must be idle before it is given up.
+    const FLAGS: [&str; 3] = ["--pool-size=1", "--max-pinned=1", "--hold-timeout-ms=4000"];
+    cluster.start_leader().await?;
+    let admin = cluster.admin().await?;
+    admin.batch_execute("ALTER ROLE app CONNECTION LIMIT 2").await?;
+    let (own, other) = (cluster.start_proxy(0, &FLAGS).await?, cluster.start_proxy(1, &FLAGS).await?);
+    let mut listener = cluster.session(0, &["LISTEN news"]).await?;
+    let mut sharing = cluster.session(0, &[]).await?;
+    let (pinned, shared) = (listener.text(BACKEND).await?, sharing.text(BACKEND).await?);
+    ensure!(pinned != shared, "LISTEN has pinned no connection");
+
+    // The salt changes, so new logins get another pool, and the old one can open no connection.
+    admin.batch_execute(&format!("ALTER ROLE app PASSWORD '{PASSWORD}'")).await?;
+    for (proxy, taker) in [(own, "another pool"), (other, "another proxy")] {
+        expect_too_many(cluster, &proxy, "role \"app\"").await.context(taker)?;
+        ensure!(sharing.text(BACKEND).await? == shared, "the shared connection was closed for {taker}");
+    }
+    ensure!(listener.text(BACKEND).await? == pinned);
+    Ok(())
+}
+
 pub(super) async fn idle_sessions_keep_their_places(cluster: &ProxiedCluster) -> Result<()> {
     cluster.start().await?;
     cluster.admin().await?.batch_execute("ALTER ROLE app CONNECTION LIMIT 3").await?;
