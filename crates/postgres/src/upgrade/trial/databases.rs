@@ -4,7 +4,6 @@
 //! locks of a working server. So with several databases, the trial errs on the slow side.
 
 use futures::StreamExt as _;
-use futures::stream::FuturesUnordered;
 
 use super::Trial;
 use super::jobs::{JobSize, ServerCapacity, choose_jobs};
@@ -111,16 +110,10 @@ impl<P: NewPrograms> Converter<'_, P> {
         dumps: &[DatabaseDump],
         jobs: usize,
     ) -> Result<Vec<DataObstacle>, UpgradeError> {
-        let (mut running, mut found) = (FuturesUnordered::new(), Vec::<DataObstacle>::new());
-        for dump in dumps {
-            running.push(self.restore_database(dump, jobs));
-            if running.len() >= jobs
-                && let Some(restored) = running.next().await
-            {
-                found.extend(restored?);
-            }
-        }
-        while let Some(restored) = running.next().await {
+        let restores: Vec<_> = dumps.iter().map(|dump| self.restore_database(dump, jobs)).collect();
+        let mut ended = futures::stream::iter(restores).buffer_unordered(jobs);
+        let mut found = Vec::<DataObstacle>::new();
+        while let Some(restored) = ended.next().await {
             found.extend(restored?);
         }
         // The status must not change with the order in which the restores end.
