@@ -105,17 +105,11 @@ pub async fn list_databases(session: &Session) -> Result<Vec<RawText>, SqlError>
     session.value("list the databases", QUERY, &[]).await
 }
 
-/// Checks a single database. See [`Amcheck`] for the arguments.
-pub async fn check_database<S: FnMut() -> Sample>(
-    layout: &Layout,
-    database: &[u8],
-    skipped: &[u32],
-    sessions: impl Fn() -> usize,
-    watch: impl Fn(i32) -> S,
-) -> Result<(), AmcheckError> {
+/// Checks a single database for a test, in two sessions whose progress nobody watches.
+pub async fn check_database(layout: &Layout, database: &[u8], skipped: &[u32]) -> Result<(), AmcheckError> {
     let mut amcheck = Amcheck::new(layout).await?;
     amcheck.add_database(database, skipped).await?;
-    amcheck.run(sessions, watch, |_| {}).await.map(drop)
+    amcheck.run(|| 2, |_| Sample::unknown, |_| {}).await.map(drop)
 }
 
 #[derive(Debug, Clone, Copy)]

@@ -96,10 +96,7 @@ each_major!(b8_an_index_in_the_wrong_order_is_found_and_no_extension_stays, asyn
     let settings = "CREATE ROLE owner; ALTER DATABASE postgres SET role = owner;
         ALTER DATABASE postgres SET idle_in_transaction_session_timeout = 1";
     session.sql(settings).await;
-    let check = async || {
-        check_database(&one.layout, b"postgres", &[], || 2, |_| postgres::command::stall::Sample::unknown)
-            .await
-    };
+    let check = async || check_database(&one.layout, b"postgres", &[]).await;
     check().await.unwrap();
     let installed = "SELECT count(*) FROM pg_extension WHERE extname = 'amcheck'";
     assert_eq!(session.get::<i64>(installed).await, 0);
@@ -120,16 +117,7 @@ each_major!(a_lock_hides_a_relation_only_in_its_own_database, async |lab| {
     one.sql("CREATE DATABASE copy TEMPLATE shop").await;
     let locker = one.session_in("copy").await;
     locker.sql("BEGIN; LOCK public.t").await;
-    let check = async |database: &str| {
-        check_database(
-            &one.layout,
-            database.as_ref(),
-            &[],
-            || 2,
-            |_| postgres::command::stall::Sample::unknown,
-        )
-        .await
-    };
+    let check = async |database: &str| check_database(&one.layout, database.as_ref(), &[]).await;
     check("copy").await.unwrap();
     let error = format!("{:?}", check("shop").await.unwrap_err());
     assert!(error.contains("t_pkey"), "{error}");

@@ -59,10 +59,7 @@ each_major!(a_changed_collation_is_found_with_its_indexes, async |lab| {
     .await;
     let found = survey().await;
     assert_eq!(named(&found), ["composite", "named", "ranged"]);
-    let check = async |skipped: &[u32]| {
-        check_database(&one.layout, b"shop", skipped, || 2, |_| postgres::command::stall::Sample::unknown)
-            .await
-    };
+    let check = async |skipped: &[u32]| check_database(&one.layout, b"shop", skipped).await;
     check(&found.suspect_indexes("shop")).await.unwrap();
     check(&found.suspect_indexes("postgres")).await.unwrap_err();
 
@@ -103,9 +100,7 @@ each_major!(the_indexes_of_a_changed_collation_are_rebuilt, async |lab| {
     .await;
     rebuild().await.unwrap();
     assert_eq!((change().await, untouched().await.as_str()), (None, "bytes t_pkey"));
-    check_database(&one.layout, b"shop", &[], || 2, |_| postgres::command::stall::Sample::unknown)
-        .await
-        .unwrap();
+    check_database(&one.layout, b"shop", &[]).await.unwrap();
 
     shop.sql(
         "CREATE TABLE parts (name text COLLATE german) PARTITION BY RANGE (name);

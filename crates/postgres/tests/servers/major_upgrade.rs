@@ -146,15 +146,7 @@ each_major!(a_converted_standby_can_lead_and_a_converted_leader_can_go_back, asy
     assert!(finished.unanalysed.is_empty(), "{finished:?}");
     assert!(upgrade::indexes_to_rebuild(&two.layout).await.unwrap().is_empty());
     assert!(session.get::<bool>("SELECT EXISTS (SELECT FROM pg_stats WHERE tablename = 'touched')").await);
-    check_database(
-        &two.layout,
-        DATABASE.as_bytes(),
-        &[],
-        || 2,
-        |_| postgres::command::stall::Sample::unknown,
-    )
-    .await
-    .unwrap();
+    check_database(&two.layout, DATABASE.as_bytes(), &[]).await.unwrap();
 
     assert!(upgrade::revert(&one.layout).await.unwrap());
     upgrade::discard(&one.layout).await.unwrap();

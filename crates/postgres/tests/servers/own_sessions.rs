@@ -98,15 +98,7 @@ each_major!(odd_databases_are_surveyed_and_verified, async |lab| {
     assert!(indexes.contains(r#"bytes.public."caf\xe9_pkey""#), "{indexes:?}");
     assert!(find_unloadable(&one.layout).await.unwrap().is_empty());
     for database in list_databases(&one.session().await).await.unwrap() {
-        check_database(
-            &one.layout,
-            database.as_ref(),
-            &[],
-            || 2,
-            |_| postgres::command::stall::Sample::unknown,
-        )
-        .await
-        .unwrap();
+        check_database(&one.layout, database.as_ref(), &[]).await.unwrap();
     }
     let is_enabled = "SELECT evtenabled = 'A' FROM pg_event_trigger";
     assert!(one.session_in("bytes").await.get::<bool>(is_enabled).await);

@@ -233,8 +233,7 @@ impl UpgradingCluster {
         self.until(&format!("{} leads", member.name), leads).await?;
         self.verify_members(self.image.major).await?;
         self.execute("INSERT INTO public.unlogged DEFAULT VALUES").await?;
-        Ok(check_database(&member.layout, b"app", &[], || 2, |_| postgres::command::stall::Sample::unknown)
-            .await?)
+        Ok(check_database(&member.layout, b"app", &[]).await?)
     }
 
     async fn wait_until_tidy(&self) -> Result<()> {
