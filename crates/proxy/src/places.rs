@@ -62,6 +62,7 @@ pub(crate) async fn let_carried_sessions_pass(
     // The other proxies are taken to need as many places as this one.
     let proxies = proxy.agents.other_proxies().len() + 1;
     let logins = Rc::strong_count(&proxy.begun_logins) - 1;
+    let began = Instant::now();
     for (limit, free) in credentials.limits().iter().zip(free) {
         let Some(free) = free else { continue };
         let room = (usize::try_from(free).unwrap_or(0) / proxies).saturating_sub(logins);
@@ -73,7 +74,7 @@ pub(crate) async fn let_carried_sessions_pass(
                 proxy.sessions.wake_all();
                 now
             });
-            let _ = timeout_at(called_at + HEAD_START, group.closed()).await;
+            let _ = timeout_at(called_at.min(began) + HEAD_START, group.closed()).await;
         }
     }
 }
