@@ -6,13 +6,14 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use api::names;
 use serde_json::json;
 
 use crate::fake_agents::FakeAgents;
 use crate::fixtures::{minimal_spec, spec_with_instances};
 use crate::operator_process::TestOperator;
 use crate::wait;
-use crate::world::{KINDS, OperatorWorld};
+use crate::world::{CLUSTER, CONFIG_MAP, KINDS, OperatorWorld};
 
 const REST: Duration = Duration::from_secs(11);
 
@@ -69,4 +70,39 @@ async fn l2_a_cluster_at_rest_costs_no_write() {
     }
     assert!(writes.values().all(|times| *times == 1), "each object once: {writes:?}");
     assert_eq!(versions(&world).await, before, "and none of them changed");
+}
+
+/// Waits until the reconciliations of `pg` have ceased, and counts them. Each begins by reading the cluster.
+async fn count_reconciliations(operator: &TestOperator) -> usize {
+    let count = || operator.traffic.reads_of("postgresclusters/pg");
+    wait::until("the last reconciliation", async || {
+        let before = count();
+        tokio::time::sleep(Duration::from_millis(1500)).await;
+        if count() == before { Ok(before) } else { Err(before) }
+    })
+    .await
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn news_of_roles_and_databases_do_not_reconcile_the_cluster() {
+    let world = OperatorWorld::new("unwoken").await;
+    let operator = TestOperator::start(&world).await;
+    let _agents = FakeAgents::start(&world, "pg");
+    world.create("pg", minimal_spec()).await;
+    world.wait_until_healthy("pg").await;
+    let before = count_reconciliations(&operator).await;
+
+    let settings = names::settings("pg");
+    world.merge(&CONFIG_MAP, &settings, &json!({"data": {names::DATABASES_KEY: "digest"}})).await;
+    let reports = json!({"databases": [{"uid": "1", "digest": "2"}], "rolesWithoutResource": ["clerk"]});
+    world.merge_status(&CLUSTER, "pg", &reports).await.unwrap();
+    assert_eq!(count_reconciliations(&operator).await, before);
+
+    world.merge(&CONFIG_MAP, &settings, &json!({"data": {names::SETTINGS_KEY: "{}"}})).await;
+    wait::until("the repair of the settings", async || {
+        let map = world.get(&CONFIG_MAP, &settings).await.unwrap();
+        if map["data"][names::SETTINGS_KEY] == "{}" { Err(map) } else { Ok(()) }
+    })
+    .await;
 }

@@ -1,4 +1,4 @@
-//! A Tower layer between an operator and the API server. It records the operator's writes, and can delay a
+//! A Tower layer between an operator and the API server. It records the operator's requests, and can delay a
 //! write or simulate a crash of the operator.
 
 use std::future::Future;
@@ -35,6 +35,8 @@ type Hook = Box<dyn FnOnce() -> BoxFuture<'static, ()> + Send>;
 #[derive(Default)]
 struct TrafficState {
     writes: Vec<RecordedWrite>,
+    /// The path of each GET.
+    reads: Vec<String>,
     /// The number of writes left before the crash.
     left: Option<usize>,
     hook: Option<(WriteFilter, Hook)>,
@@ -61,6 +63,11 @@ impl Traffic {
 
     pub(crate) fn since(&self, then: Instant) -> Vec<String> {
         self.writes().iter().filter(|write| write.at >= then).map(RecordedWrite::summary).collect()
+    }
+
+    /// How often the operator has asked for an object, such as `secrets/pg-app`.
+    pub(crate) fn reads_of(&self, object: &str) -> usize {
+        self.state.lock().unwrap().reads.iter().filter(|path| path.ends_with(object)).count()
     }
 
     pub(crate) fn crashed(&self) -> bool {
@@ -134,6 +141,9 @@ where
             }
             if traffic.crashed() {
                 return std::future::pending().await;
+            }
+            if method == Method::GET {
+                traffic.state.lock().unwrap().reads.push(path.clone());
             }
             let answer = {
                 let mut inner = inner.lock().await;
