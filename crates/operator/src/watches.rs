@@ -1,4 +1,5 @@
-//! The watches that trigger reconciliations: on PostgresClusters, and on the metadata of their objects.
+//! The watches that trigger reconciliations: on PostgresClusters, on their ConfigMaps, and on the metadata of
+//! their other objects.
 //!
 //! The label `matriarch.dev/cluster` maps an object to its cluster. Owner references would not work, because
 //! objects that must outlive their cluster have none (K15).
@@ -9,7 +10,11 @@ use std::{
     hash::{BuildHasher as _, RandomState},
 };
 
-use api::{PostgresCluster, names::labels};
+use api::{
+    PostgresCluster,
+    names::{self, labels},
+};
+use futures::{Stream, TryStreamExt as _, future::ready};
 use ha::Record;
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
@@ -23,10 +28,11 @@ use k8s_openapi::api::{
 use kube::{
     Api, Client, Resource, ResourceExt as _,
     core::{NamespaceResourceScope, PartialObjectMeta},
-    runtime::{Controller, reflector::ObjectRef, watcher},
+    runtime::{Controller, reflector, reflector::ObjectRef, watcher, watcher::Event},
 };
 use kubernetes::Guarded;
 use parking_lot::Mutex;
+use serde::Serialize;
 
 /// With `Guarded`, one unparsable PostgresCluster does not break the watch for all clusters.
 pub type Root = Guarded<PostgresCluster>;
@@ -37,6 +43,9 @@ pub type ClusterMetadata = Guarded<PartialObjectMeta<PostgresCluster>>;
 /// The namespace and name of a cluster.
 pub type ClusterKey = (String, String);
 
+/// Keeps a list of whole ConfigMaps from taking much memory.
+const CONFIG_MAPS_PER_PAGE: u32 = 50;
+
 /// Builds the controller for one namespace, or for all.
 pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Controller<Root> {
     let config = watcher::Config::default();
@@ -45,12 +54,17 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
     let hasher = RandomState::new();
     let lease_hashes = Mutex::<HashMap<String, (u64, u64)>>::default();
     let watch = Watches { client, namespace, config: owned };
-    let root = Controller::new(root, config);
+    let (cache, writer) = reflector::store::<Root>();
+    let events = reflector(writer, watcher(root, config));
+    let root = Controller::for_stream(relevant_changes(events, remove_role_reports), cache);
     let root = watch.add::<StatefulSet>(root);
     let root = watch.add::<Pod>(root);
     let root = watch.add::<Service>(root);
     let root = watch.add::<EndpointSlice>(root);
-    let root = watch.add::<ConfigMap>(root);
+    let paged = watch.config.clone().page_size(CONFIG_MAPS_PER_PAGE);
+    let events = watcher(scoped::<ConfigMap>(client, namespace), paged);
+    let root =
+        root.watches_stream(relevant_changes(events, remove_list_digest), |map: ConfigMap| cluster_of(&map));
     let root = watch.add::<Secret>(root);
     let root = watch.add::<PersistentVolumeClaim>(root);
     let root = watch.add::<ServiceAccount>(root);
@@ -100,6 +114,59 @@ pub(crate) fn build_controller(client: &Client, namespace: Option<&str>) -> Cont
             (!renewed).then(|| cluster_of(&lease)).flatten()
         },
     )
+}
+
+/// Yields the object of each event, unless only the parts that `remove_unread` removes have changed.
+///
+/// Unlike kube's `predicate_filter`, this passes deletions, and all objects of a new list, before which events
+/// may have been missed.
+fn relevant_changes<K: Resource + Clone + Serialize + Send>(
+    events: impl Stream<Item = watcher::Result<Event<K>>> + Send,
+    remove_unread: fn(&mut K),
+) -> impl Stream<Item = watcher::Result<K>> + Send {
+    let hasher = RandomState::new();
+    let hash = move |object: &K| {
+        let mut object = object.clone();
+        remove_unread(&mut object);
+        object.meta_mut().resource_version = None;
+        object.meta_mut().managed_fields = None;
+        // An unreadable cluster has no hash, so each of its changes counts.
+        serde_json::to_string(&object).ok().map(|text| hasher.hash_one(text))
+    };
+    let mut hashes = HashMap::<Option<String>, Option<u64>>::new();
+    events.try_filter_map(move |event| {
+        ready(Ok(match event {
+            Event::Init => {
+                hashes.clear();
+                None
+            }
+            Event::InitApply(object) | Event::Apply(object) => {
+                let now = hash(&object);
+                let before = hashes.insert(object.uid(), now).flatten();
+                (now.is_none() || now != before).then_some(object)
+            }
+            Event::Delete(object) => {
+                hashes.remove(&object.uid());
+                Some(object)
+            }
+            Event::InitDone => None,
+        }))
+    })
+}
+
+/// No reconciliation of a cluster reads the leader's reports on roles and databases.
+fn remove_role_reports(cluster: &mut Root) {
+    if let Some(status) = cluster.0.as_mut().ok().and_then(|it| it.status.as_mut()) {
+        status.leader.databases.clear();
+        status.leader.roles_without_resource.clear();
+    }
+}
+
+/// The controller for roles and databases writes this key, and only the members act on it.
+fn remove_list_digest(map: &mut ConfigMap) {
+    if let Some(data) = &mut map.data {
+        data.remove(names::DATABASES_KEY);
+    }
 }
 
 /// Returns the record from the Lease's annotation, minus the field that each renewal changes. An annotation
