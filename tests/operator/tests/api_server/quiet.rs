@@ -7,11 +7,14 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use api::names;
+use kubernetes::Guarded;
+use operator::runner::Reconciler as _;
 use serde_json::json;
 
 use crate::fake_agents::FakeAgents;
 use crate::fixtures::{minimal_spec, spec_with_instances};
-use crate::operator_process::TestOperator;
+use crate::operator_process::{TestOperator, context, defaults, recorded_calls};
+use crate::traffic::Traffic;
 use crate::wait;
 use crate::world::{CLUSTER, CONFIG_MAP, KINDS, OperatorWorld};
 
@@ -105,4 +108,33 @@ async fn news_of_roles_and_databases_do_not_reconcile_the_cluster() {
         if map["data"][names::SETTINGS_KEY] == "{}" { Err(map) } else { Ok(()) }
     })
     .await;
+}
+
+#[tokio::test]
+#[ignore = "needs an API server: cargo xtask test operator"]
+async fn unchanged_objects_are_not_read_again_to_be_applied() {
+    let world = OperatorWorld::new("read-once").await;
+    let operator = TestOperator::start(&world).await;
+    let _agents = FakeAgents::start(&world, "pg");
+    world.create("pg", minimal_spec()).await;
+    let cluster = Guarded(Ok(world.wait_until_healthy("pg").await));
+    operator.wait_until_quiet(Duration::from_millis(700)).await;
+    operator.kill();
+
+    let traffic = Traffic::new(None);
+    let context = context(recorded_calls(&traffic).await, defaults());
+    // A new operator applies each object once.
+    context.reconcile(&cluster).await.unwrap();
+    let expected = [
+        (format!("secrets/{}", names::ca_secret("pg")), 1),
+        (format!("secrets/{}", names::server_secret("pg")), 1),
+        (format!("secrets/{}", names::app_secret("pg")), 1),
+        (format!("serviceaccounts/{}", names::member_role("pg")), 2),
+        (format!("networkpolicies/{}", names::network_policy("pg")), 0),
+    ];
+    let before: Vec<usize> = expected.iter().map(|(object, _)| traffic.reads_of(object)).collect();
+    context.reconcile(&cluster).await.unwrap();
+    for ((object, reads), before) in expected.into_iter().zip(before) {
+        assert_eq!(traffic.reads_of(&object) - before, reads, "{object}");
+    }
 }
