@@ -58,6 +58,20 @@ impl Applier {
         self.write(cluster, object, None).await
     }
 
+    /// Whether `seen`, which the caller has read, is what the last apply of `object` has left. The caller may
+    /// then omit the apply and its read, because a later change triggers another reconciliation.
+    pub(super) fn is_applied<K: Object>(
+        &self,
+        cluster: &ValidatedCluster,
+        object: &K,
+        seen: Option<&K>,
+    ) -> bool {
+        let Some(seen) = seen.filter(|seen| check_owner(cluster, *seen).is_ok()) else { return false };
+        let content = hash_content(&*with_common_metadata(cluster, object));
+        self.last.lock().get(&key_of(cluster, object))
+            == Some(&LastApply { content, version: version_of(seen) })
+    }
+
     /// Applies a StatefulSet or Deployment, and notes in `changes` if that undoes someone else's edit.
     pub(super) async fn apply_workload<K: Object>(
         &self,
@@ -76,11 +90,10 @@ impl Applier {
     ) -> Result<K, ApplyError> {
         let (kind, name) = (K::kind(&()).into_owned(), object.name_any());
         let there = self.get::<K>(cluster, &name).await?.map(Box::new);
-        let mut object = Box::new(object.clone());
-        cluster.spec.common_metadata.add_to(object.meta_mut());
+        let object = with_common_metadata(cluster, object);
         let object = object.as_ref();
         let content = hash_content(object);
-        let key = (kind.clone(), cluster.namespace.clone(), name.clone());
+        let key = key_of(cluster, object);
         if let Some(there) = there.as_deref() {
             check_owner(cluster, there)?;
             let version = version_of(there);
@@ -102,6 +115,16 @@ impl Applier {
         tracing::debug!(kind, name, "applied");
         Ok(applied)
     }
+}
+
+fn key_of<K: Object>(cluster: &ValidatedCluster, object: &K) -> (String, String, String) {
+    (K::kind(&()).into_owned(), cluster.namespace.clone(), object.name_any())
+}
+
+fn with_common_metadata<K: Object>(cluster: &ValidatedCluster, object: &K) -> Box<K> {
+    let mut object = Box::new(object.clone());
+    cluster.spec.common_metadata.add_to(object.meta_mut());
+    object
 }
 
 /// Kubernetes removes these finalizers by itself. Any other may wait for a controller that is gone.

@@ -17,8 +17,11 @@ pub(super) async fn apply(
     cluster: &ValidatedCluster,
     wanted: &ServiceAccount,
 ) -> Result<(), ApplyError> {
-    let there = applier.get::<ServiceAccount>(cluster, &wanted.name_any()).await?;
-    let merged = Box::new(merge_pull_secrets(wanted.clone(), there.unwrap_or_default()));
+    let there = applier.get::<ServiceAccount>(cluster, &wanted.name_any()).await?.map(Box::new);
+    let merged = Box::new(merge_pull_secrets(wanted.clone(), there.as_deref().cloned().unwrap_or_default()));
+    if applier.is_applied(cluster, &*merged, there.as_deref()) {
+        return Ok(());
+    }
     applier.apply(cluster, &*merged).await.map(drop)
 }
 

@@ -124,14 +124,34 @@ impl SpecWriter<'_> {
         duties.run(Duty::Access, access).await;
     }
 
+    /// Whether the passwords and the members' certificates all were as desired when they were observed. They
+    /// depend on each other, so if one of them needs a write, each is read again at its turn.
+    fn are_secrets_applied(self) -> bool {
+        let Self { applier, observed, cluster, objects, .. } = self;
+        let (wanted, seen) = (&objects.certificates, &observed.objects.certificates);
+        let secrets = [
+            (objects.superuser.as_ref(), &observed.objects.superuser),
+            (objects.app.as_ref(), &observed.objects.app),
+            (Some(&wanted.authority), &seen.authority),
+            (Some(&wanted.server), &seen.server),
+            (Some(&wanted.peer), &seen.peer),
+            (Some(&wanted.client), &seen.client),
+        ];
+        secrets
+            .into_iter()
+            .all(|(wanted, seen)| wanted.is_some_and(|it| applier.is_applied(cluster, it, seen.as_ref())))
+    }
+
     async fn write_secrets(self, outcome: &mut ApplyOutcome) {
         let Self { applier, observed, cluster, objects, .. } = self;
         let ApplyOutcome { duties, changes, rotation, is_backup_key_lost, .. } = outcome;
         let existing = &observed.objects;
+        let is_applied = self.are_secrets_applied();
         for (duty, login, wanted) in [
             (Duty::SuperuserSecret, ClusterLogin::Superuser, objects.superuser.as_ref()),
             (Duty::AppSecret, ClusterLogin::App, objects.app.as_ref()),
         ] {
+            let wanted = wanted.filter(|_| !is_applied);
             duties
                 .run(duty, passwords::write_login_secret(applier, observed, cluster, login, wanted, changes))
                 .await;
@@ -148,6 +168,9 @@ impl SpecWriter<'_> {
         let certificates = async {
             if let Some(report) = objects.certificate_fault.clone() {
                 return Err(ApplyError::Certificates { report });
+            }
+            if is_applied {
+                return Ok(());
             }
             applier.apply(cluster, authority).await?;
             if existing.certificates.authority.is_none() && observed.has_data() {
@@ -175,7 +198,8 @@ impl SpecWriter<'_> {
         let DesiredObjects { headless, write, read, routes, reporting, .. } = objects;
         let kept = Box::pin(services::apply_or_keep_service(applier, cluster, headless, changes));
         duties.run(Duty::Services, kept).await;
-        let routed = services::apply_routes(applier, cluster, [write, read], routes, changes);
+        let routed =
+            services::apply_routes(applier, cluster, &observed.objects, [write, read], routes, changes);
         let families = duties.run(Duty::Services, routed).await;
         for service in reporting {
             duties.run(Duty::ReportingServices, applier.apply(cluster, service)).await;

@@ -49,7 +49,10 @@ pub(in crate::apply) async fn apply_or_delete(
     let members = labels_of_members(stateful_set, pods);
     let wanted = wanted.filter(|_| !others.iter().any(|policy| isolates(policy, &members)));
     if let Some(wanted) = wanted {
-        return applier.apply(cluster, wanted).await.map(|_| Access::Granted);
+        if !applier.is_applied(cluster, wanted, ours.first()) {
+            applier.apply(cluster, wanted).await?;
+        }
+        return Ok(Access::Granted);
     }
     for policy in ours {
         let deleted = calls.delete(&policy, Deletion::SAME).await;

@@ -47,7 +47,7 @@ pub(in crate::apply) async fn apply_or_remove(
     };
     let DesiredProxy { services, service_account, disruption_budget, deployment } = proxy;
     for (service, route) in services {
-        apply_route(applier, cluster, service, route, changes).await?;
+        apply_route(applier, cluster, observed, service, route, changes).await?;
     }
     for secret in [client, server, sidecar] {
         applier.apply(cluster, secret).await?;

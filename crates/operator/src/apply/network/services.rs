@@ -17,7 +17,7 @@ use super::stale_slices;
 use crate::{
     apply::{Applier, ApplyError, Changes, metadata::common_metadata},
     build::routes,
-    dereference::ObservedCluster,
+    dereference::{ObservedCluster, objects::ObservedObjects},
     ownership::{cluster_selector, is_owned_by},
     validate::cluster::ValidatedCluster,
 };
@@ -26,13 +26,14 @@ use crate::{
 pub(in crate::apply) async fn apply_routes(
     applier: &Applier,
     cluster: &ValidatedCluster,
+    observed: &ObservedObjects,
     services: [&Service; 2],
     routes: &[SliceRoute; 2],
     changes: &mut Changes,
 ) -> Result<Vec<String>, ApplyError> {
     let mut families = Vec::new();
     for (service, route) in services.into_iter().zip(routes) {
-        for family in apply_route(applier, cluster, service, route, changes).await? {
+        for family in apply_route(applier, cluster, observed, service, route, changes).await? {
             if !families.contains(&family) {
                 families.push(family);
             }
@@ -46,6 +47,7 @@ pub(in crate::apply) async fn apply_routes(
 pub(in crate::apply) async fn apply_route(
     applier: &Applier,
     cluster: &ValidatedCluster,
+    observed: &ObservedObjects,
     service: &Service,
     route: &SliceRoute,
     changes: &mut Changes,
@@ -60,6 +62,9 @@ pub(in crate::apply) async fn apply_route(
     let slices = Slices::new(calls.clone(), FieldManager::OPERATOR);
     for family in &families {
         let family = if family == IpFamily::V6.as_str() { IpFamily::V6 } else { IpFamily::V4 };
+        if observed.slices.contains_key(&route.slice_name(family)) {
+            continue;
+        }
         let created = slices.create_missing(route, family, |metadata| {
             cluster.spec.common_metadata.add_to(metadata);
             common_metadata::exclude_from_copies(metadata);

@@ -11,7 +11,7 @@ use crate::{
     validate::cluster::ValidatedCluster,
 };
 
-/// Writes nothing without `wanted`, which waits for the user's password.
+/// Writes nothing without `wanted`: the Secret waits for the user's password, or needs no change.
 pub(super) async fn write_login_secret(
     applier: &Applier,
     observed: &ObservedCluster,
