@@ -133,20 +133,20 @@ fn relevant_changes<K: Resource + Clone + Serialize + Send>(
         // An unreadable cluster has no hash, so each of its changes counts.
         serde_json::to_string(&object).ok().map(|text| hasher.hash_one(text))
     };
-    let mut hashes = HashMap::<Option<String>, Option<u64>>::new();
+    let mut previous = HashMap::<Option<String>, Option<u64>>::new();
     events.try_filter_map(move |event| {
         ready(Ok(match event {
             Event::Init => {
-                hashes.clear();
+                previous.clear();
                 None
             }
             Event::InitApply(object) | Event::Apply(object) => {
                 let now = hash(&object);
-                let before = hashes.insert(object.uid(), now).flatten();
+                let before = previous.insert(object.uid(), now).flatten();
                 (now.is_none() || now != before).then_some(object)
             }
             Event::Delete(object) => {
-                hashes.remove(&object.uid());
+                previous.remove(&object.uid());
                 Some(object)
             }
             Event::InitDone => None,
