@@ -293,7 +293,10 @@ impl World {
         let Some(member) = self.members.get(m) else { return false };
         let whole =
             !member.promise.rewinding && member.promise.catching_up.is_none() && member.data.is_some();
-        let counted = self.api.record.electorates.iter().any(|it| it.members.contains(&member.id()));
+        let record = &self.api.record;
+        // The driver removes nothing unless the record that it reads names the leader (`ensure_still_leads`).
+        let counted =
+            record.leader.is_none() || record.electorates.iter().any(|it| it.members.contains(&member.id()));
         whole && counted && self.world_rules.keep_counted_copies
     }
 

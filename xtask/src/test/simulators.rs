@@ -43,6 +43,7 @@ const FIXED: &[(&str, Tier, &str)] = &[
         Tier::Check,
         "--with proxies,pools,logical,volumes --seeds 1 --from 1799031705053053",
     ),
+    ("protocol::clone-without-record", Tier::Check, "--with volumes --seeds 1 --from 1799551377476004"),
     ("protocol::mixed", Tier::Long, "--mixed --seeds 20000 --per-pair 200"),
     ("protocol::mutations", Tier::Long, "--mutations --check"),
     ("sites::seeds", Tier::Check, "--sites --seeds 50"),
