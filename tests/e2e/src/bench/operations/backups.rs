@@ -37,7 +37,8 @@ pub(super) async fn measure(round: &Round<'_>) -> Result<()> {
     let world = round.world;
     let namespace = world.namespace("operations-backups").await?;
     Box::pin(store::start(world, &namespace)).await?;
-    let mut change = json!({"resources": resources(), "backup": store::backup()});
+    // A restore in place refuses a cluster whose Secrets would be deleted with it.
+    let mut change = json!({"resources": resources(), "backup": store::backup(), "deletionPolicy": "Retain"});
     change["backup"]["processes"] = json!(processes());
     let cluster = create(round, CREATE_ONE, &namespace, 1, &change).await?;
     if round.pending_of(Group::Backups).is_empty() {
