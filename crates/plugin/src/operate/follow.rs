@@ -14,6 +14,9 @@ use crate::rights::CallError;
 use crate::{members, terminal};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// After a new step, the next is usually possible at once, and the cluster may be down meanwhile. The pause then doubles
+/// up to [`POLL_INTERVAL`].
+const PAUSE_AFTER_STEP: Duration = Duration::from_millis(25);
 /// An operation may take any time. Only the time without an answer from the operator or the API server is limited.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// This is longer than any wait of the members, so they answer first if they can.
@@ -128,7 +131,7 @@ enum End {
 }
 
 async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress>) -> Result<End> {
-    let (mut heard, mut shown) = (Instant::now(), String::new());
+    let (mut heard, mut shown, mut pause) = (Instant::now(), String::new(), POLL_INTERVAL);
     loop {
         let (text, is_heard) = match check().await {
             Ok(Progress::Done(text)) => return Ok(End::Over(Outcome::Success, text)),
@@ -147,6 +150,7 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
                     bar.set_message("");
                     bar.suspend(|| terminal::note(&text));
                     shown.clone_from(&text);
+                    pause = PAUSE_AFTER_STEP;
                 }
                 (text, true)
             }
@@ -176,7 +180,8 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
             }
             shown = text;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
+        pause = (pause * 2).min(POLL_INTERVAL);
     }
 }
 
@@ -184,6 +189,21 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
 mod tests {
     use super::*;
     use crate::rights::Right;
+
+    #[tokio::test(start_paused = true)]
+    async fn new_steps_follow_each_other_quickly_and_a_repeated_one_is_polled_slowly() {
+        for (is_new, least, most) in [(true, 0, 1), (false, 6, 10)] {
+            let (start, mut checks) = (Instant::now(), 0);
+            let check = async || {
+                checks += 1;
+                let step = Progress::Step(if is_new { checks.to_string() } else { "the same".to_owned() });
+                anyhow::Ok(if checks > 10 { Progress::Done("done".to_owned()) } else { step })
+            };
+            poll(&ProgressBar::hidden(), check).await.unwrap();
+            let intervals = POLL_INTERVAL * least..=POLL_INTERVAL * most;
+            assert!(intervals.contains(&start.elapsed()), "{is_new}: {:?}", start.elapsed());
+        }
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_watched_operation_is_followed_while_it_moves() {
