@@ -32,6 +32,7 @@ impl PgBouncer {
              auth_type = scram-sha-256\nauth_file = users\npool_mode = {mode}\ndefault_pool_size = {pool_size}\n\
              max_client_conn = 400\nlog_connections = 0\nlog_disconnections = 0\nlog_stats = 0\n\
              server_tls_sslmode = require\nclient_tls_sslmode = allow\n\
+             server_tls_ca_file = server-tls/ca.crt\nclient_tls_ca_file = server-tls/ca.crt\n\
              client_tls_cert_file = server-tls/tls.crt\nclient_tls_key_file = server-tls/tls.key\n",
             server.ip(),
             server.port(),
