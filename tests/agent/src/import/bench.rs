@@ -133,7 +133,9 @@ fn median_and_range(mut times: Vec<Duration>) -> String {
 }
 
 async fn filled_source(input: Input, megabytes: u32, seed: u16) -> Result<SourceServer> {
-    let source = SourceServer::create(SourceOptions { settings: TUNING, ..PLAIN_SOURCE }).await?;
+    // With the default of 64, pgcopydb fills the lock table at 5000 tables. This adds over 20 locks for each table.
+    let settings = format!("{TUNING}max_locks_per_transaction = {}", 64 + input.tables(megabytes) / 5);
+    let source = SourceServer::create(SourceOptions { settings: &settings, ..PLAIN_SOURCE }).await?;
     source.admin().sql("postgres", SHOP_AND_OWNER).await?;
     input.fill(&source.admin(), megabytes, seed).await?;
     Ok(source)
