@@ -31,6 +31,9 @@ pub(crate) struct Arguments {
     /// Lets pgcopydb load a server without durability, as the import does.
     #[arg(long)]
     tuned: bool,
+    /// Prints the agent's log after each import, with the seconds since the member's start.
+    #[arg(long)]
+    timeline: bool,
     /// The cargo profile of the agent. No row passes through it, but it parses the source's catalog.
     #[arg(long, default_value = "release")]
     profile: String,
@@ -46,6 +49,7 @@ pub(super) fn run(wanted: &Arguments) -> Result<ExitCode> {
     fs::set_permissions(&disk, Permissions::from_mode(0o1777)).context("opening it to the servers' user")?;
     runner.env(servers::DISK, disk.path());
     runner.arg(program.get_program()).arg("import-bench").args(wanted.tuned.then_some("--tuned"));
+    runner.args(wanted.timeline.then_some("--timeline"));
     runner.args([format!("--reps={}", wanted.reps), format!("--seed={}", wanted.seed)]);
     runner.args(wanted.inputs.iter().map(|input| format!("--inputs={input}")));
     super::run_program(runner.args(wanted.megabytes.iter().map(|size| format!("--megabytes={size}"))))

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use clap::Parser;
+use jiff::Timestamp;
 use serde_json::{Map, Value, json};
 
 use super::endpoint::{Endpoint, output_of};
@@ -44,6 +45,8 @@ struct Arguments {
     reps: usize,
     #[arg(long)]
     tuned: bool,
+    #[arg(long)]
+    timeline: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -100,7 +103,7 @@ fn measure_input(input: Input, megabytes: u32, arguments: &Arguments) -> Result<
             sync_disk()?;
             let measure = Box::pin(async {
                 match method {
-                    Method::Import => import(&source).await,
+                    Method::Import => import(&source, arguments.timeline).await,
                     Method::Pgcopydb => pgcopydb(&source, megabytes, arguments.tuned).await,
                 }
             });
@@ -141,7 +144,7 @@ async fn filled_source(input: Input, megabytes: u32, seed: u16) -> Result<Source
     Ok(source)
 }
 
-async fn import(source: &SourceServer) -> Result<Measurement> {
+async fn import(source: &SourceServer, shows_timeline: bool) -> Result<Measurement> {
     let mut cluster = TestCluster::with_members(NETWORK, &postgres_binaries(), 1).await;
     cluster.writer.stop();
     cluster.members = cluster.members.drain(..).map(LocalMember::unwatched).collect();
@@ -150,11 +153,27 @@ async fn import(source: &SourceServer) -> Result<Measurement> {
     cluster.change_settings(&json!({"postgres": {"parameters": parameters}, "import": {"jobs": JOBS}}));
 
     let (began, sampler) = (Instant::now(), PeakSampler::start(cluster.root()));
+    let started_at = Timestamp::now();
     cluster.member("pg-0").start();
     wait_for_leader(&cluster).await.inspect_err(|_| cluster.print_logs())?;
     let measured = Measurement { whole: began.elapsed(), pgcopydb_alone: None, peaks: sampler.finish() };
+    if shows_timeline {
+        print_timeline(&cluster.member("pg-0").log(true), started_at);
+    }
     ensure_complete(source, &Endpoint::superuser_of(cluster.member("pg-0"))).await?;
     Ok(measured)
+}
+
+/// Prints the agent's own lines, each with the seconds since the member's start.
+fn print_timeline(log: &str, started_at: Timestamp) {
+    for mut line in log.lines().filter_map(|it| serde_json::from_str::<Map<String, Value>>(it).ok()) {
+        let at = line.remove("timestamp").and_then(|it| it.as_str()?.parse::<Timestamp>().ok());
+        let is_own = line.get("logger").is_none_or(|it| it.as_str() != Some("postgres"));
+        if let Some(at) = at.filter(|_| is_own) {
+            line.retain(|name, _| !["level", "span", "target"].contains(&name.as_str()));
+            eprintln!("… {:7.3} {}", at.duration_since(started_at).as_secs_f64(), Value::Object(line));
+        }
+    }
 }
 
 async fn pgcopydb(source: &SourceServer, megabytes: u32, is_tuned: bool) -> Result<Measurement> {
