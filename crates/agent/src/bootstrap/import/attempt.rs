@@ -51,7 +51,7 @@ pub(super) async fn run_attempt(
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         tracing::info!(step, millis, "a step of the import has ended");
     };
-    initialise::run_initdb(context, &settings.init, binaries).await?;
+    initialise::run_initdb_without_flush(context, &settings.init, binaries).await?;
     log_end("initdb");
     // A mistake in `spec.postgres` must show before the copy, whose parameters could hide it.
     first_start::start_with_spec(context, binaries).await?;
