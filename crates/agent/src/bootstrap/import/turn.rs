@@ -102,10 +102,14 @@ pub(super) async fn report_until_lost(context: &BootstrapContext) {
 
 /// Resolves when the status is stored, which proves that this member still has the turn.
 pub(super) async fn publish(context: &BootstrapContext) {
+    // A new phase also wakes `report_until_lost`, so the first conflict is usually with this member's own write.
+    let mut pause = Duration::ZERO;
     loop {
         match try_publish(context).await {
             Some(Publication::Stored) => return,
-            Some(Publication::Conflict) => tokio::time::sleep(MIN_WRITE_INTERVAL).await,
+            Some(Publication::Conflict) => {
+                tokio::time::sleep(std::mem::replace(&mut pause, MIN_WRITE_INTERVAL)).await
+            }
             Some(Publication::TurnLost) | None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
