@@ -110,3 +110,27 @@ fn allocated_bytes(directory: &Path) -> u64 {
     };
     entries.map(size).sum()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_large_files_that_are_being_written_are_flushed() {
+        let directory = tempfile::tempdir().unwrap();
+        let create = |name: &str, bytes, modified| {
+            let file = std::fs::File::create(directory.path().join(name)).unwrap();
+            file.set_len(bytes).unwrap();
+            file.set_modified(modified).unwrap();
+        };
+        let now = std::time::SystemTime::now();
+        create("small", 8192, now);
+        create("complete", MIN_FLUSHED_BYTES, now - Duration::from_secs(60));
+        create("growing", MIN_FLUSHED_BYTES, now);
+        let mut growing = Vec::new();
+        allocated_bytes(directory.path(), &mut growing);
+        assert_eq!(growing, [directory.path().join("growing")]);
+        growing.push(directory.path().join("removed"));
+        flush_files(&growing).unwrap();
+    }
+}
