@@ -112,4 +112,11 @@ mod tests {
         assert_eq!(batches.iter().map(Batch::relations).collect::<Vec<_>>(), [1, 500, 500]);
         assert_eq!(batches[0].indexes, [9]);
     }
+
+    #[test]
+    fn large_indexes_are_checked_by_different_sessions() {
+        let index = |oid| Relation { is_index: true, ..table(oid, oid, 9000) };
+        let batches = divide(&[table(1, 1, 170_000), index(2), index(3)]);
+        assert!(batches.iter().all(|batch| batch.indexes.len() <= 1), "{batches:?}");
+    }
 }
