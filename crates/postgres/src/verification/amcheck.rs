@@ -172,7 +172,7 @@ impl<'a> Amcheck<'a> {
         progress: impl Fn(u64),
     ) -> Result<BTreeSet<PathBuf>, AmcheckError> {
         let Self { layout, server, mut queue, covered } = self;
-        queue.sort_by_key(|(_, batch)| Reverse(batch.blocks));
+        queue.sort_by_key(|(_, batch)| Reverse(batch.cost));
         let most = usize::try_from(server.free_connections).unwrap_or(1);
         let (mut waiting, mut running, mut checked_blocks) = (queue.into_iter(), FuturesUnordered::new(), 0);
         loop {

@@ -1,4 +1,4 @@
-//! Divides the tables and indexes of a database into batches of similar size, which sessions can check at once.
+//! Divides the tables and indexes of a database into batches of similar cost, which sessions can check at once.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -11,6 +11,8 @@ const RANGE_BLOCKS: u64 = 4096;
 /// Each batch costs a login, so a database has only about this many, unless they would exceed [`MAX_BLOCKS`].
 const USUAL_BATCHES: u64 = 16;
 const MAX_BLOCKS: u64 = 131_072;
+/// A block of an index costs about as much as this many of a table: it has more entries, and each is compared.
+const INDEX_BLOCK_COST: u64 = 4;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Relation {
@@ -21,6 +23,12 @@ pub(super) struct Relation {
     pub(super) blocks: u64,
 }
 
+impl Relation {
+    fn block_cost(self) -> u64 {
+        if self.is_index { INDEX_BLOCK_COST } else { 1 }
+    }
+}
+
 /// A table is in `tables` once for each of its ranges, whose bounds are at the same place in the next two lists.
 #[derive(Debug, Default)]
 pub(super) struct Batch {
@@ -29,6 +37,8 @@ pub(super) struct Batch {
     pub(super) last_blocks: Vec<i64>,
     pub(super) indexes: Vec<u32>,
     pub(super) blocks: u64,
+    /// The estimated work, in blocks of a table.
+    pub(super) cost: u64,
 }
 
 impl Batch {
@@ -36,6 +46,7 @@ impl Batch {
     fn add(&mut self, relation: Relation, share: u64, shares: u64) {
         let (first, end) = (relation.blocks * share / shares, relation.blocks * (share + 1) / shares);
         self.blocks += end - first;
+        self.cost += (end - first) * relation.block_cost();
         if relation.is_index {
             self.indexes.push(relation.oid);
         } else if first < end || (relation.blocks == 0 && share == 0) {
@@ -55,7 +66,8 @@ fn count_blocks(relations: &[Relation]) -> u64 {
 }
 
 pub(super) fn divide(relations: &[Relation]) -> Vec<Batch> {
-    let full = (count_blocks(relations) / USUAL_BATCHES).clamp(RANGE_BLOCKS, MAX_BLOCKS);
+    let cost: u64 = relations.iter().map(|relation| relation.blocks * relation.block_cost()).sum();
+    let full = (cost / USUAL_BATCHES).clamp(RANGE_BLOCKS, MAX_BLOCKS);
     let mut by_owner: BTreeMap<(bool, u32), Vec<Relation>> = BTreeMap::new();
     for relation in relations {
         by_owner.entry((relation.is_index, relation.owner)).or_default().push(*relation);
@@ -70,7 +82,7 @@ pub(super) fn divide(relations: &[Relation]) -> Vec<Batch> {
             for relation in &group {
                 batch.add(*relation, share, shares);
             }
-            if batch.blocks >= full || batch.relations() >= MAX_RELATIONS {
+            if batch.cost >= full || batch.relations() >= MAX_RELATIONS {
                 batches.push(std::mem::take(&mut batch));
             }
         }
