@@ -211,6 +211,23 @@ cp "archive/$1" "$2" 2> /dev/null
         assert_eq!(fetch(5).await, None);
     }
 
+    #[tokio::test]
+    async fn nothing_is_fetched_ahead_of_the_known_end_until_the_archive_has_grown() {
+        let home = tempfile::tempdir().unwrap();
+        let (home, size) = (home.path(), SegmentSize::new(1 << 20).unwrap());
+        let name = |number: u64| size.file_name(ha::Timeline(1), Lsn(number << 20));
+        for directory in ["archive", "pg_wal"] {
+            std::fs::create_dir(home.join(directory)).unwrap();
+        }
+        let mut reader = ReadAhead::new(&repository(home), home, size).await.unwrap();
+        reader.expect_end_at(Some(&name(4)));
+        for (number, fetches_ahead) in [(4, false), (5, true)] {
+            std::fs::write(home.join("archive").join(name(number)), "").unwrap();
+            assert!(reader.fetch(&name(number), &home.join("fetched")).await.unwrap());
+            assert_eq!(reader.fetches.keys().next().is_some(), fetches_ahead, "{number}");
+        }
+    }
+
     #[test]
     fn a_dropped_reader_leaves_the_removal_to_another_thread() {
         let home = tempfile::tempdir().unwrap();
