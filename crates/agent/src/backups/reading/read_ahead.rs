@@ -19,6 +19,8 @@ pub(crate) struct ReadAhead {
     /// Holds the segments until they are asked for. It lies within `data`, and so is removed with a failed
     /// copy.
     directory: PathBuf,
+    /// The number of the last segment that the archive is known to have.
+    known_end: Option<u64>,
     fetches: Transfers<String, Result<bool, backup::Error>>,
 }
 
@@ -40,7 +42,19 @@ impl ReadAhead {
         let (directory, free_bytes) = spawn_blocking(move || make_directory(&wal, &name)).await??;
         let room = free_bytes / SPACE_PARTS / size.bytes();
         let fetches = Transfers::new(room.min(transfers::affordable(repository, 1)));
-        Ok(Self { repository: repository.clone(), data: data.to_owned(), size, directory, fetches })
+        Ok(Self {
+            repository: repository.clone(),
+            data: data.to_owned(),
+            size,
+            directory,
+            known_end: None,
+            fetches,
+        })
+    }
+
+    /// Fetches nothing ahead beyond this segment, until a later one has been asked for and found.
+    pub(crate) fn expect_end_at(&mut self, segment: Option<&str>) {
+        self.known_end = segment.and_then(|name| self.size.parse_file_name(name)).map(|(_, number)| number);
     }
 
     /// Where the running transfers write.
@@ -88,7 +102,9 @@ impl ReadAhead {
     fn start_following(&mut self, file: &str) {
         let last = self.fetches.keys().next_back().map_or(file, String::as_str);
         let Some((timeline, mut number)) = self.size.parse_file_name(last) else { return };
-        while self.fetches.has_room() {
+        // Nothing was started beyond the known end, unless the archive has grown.
+        let end = self.known_end.filter(|end| number <= *end).unwrap_or(u64::MAX);
+        while number < end && self.fetches.has_room() {
             number += 1;
             self.start(self.size.file_name(timeline, self.size.start_of(number)));
         }

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use anyhow::Context as _;
+use backup::PgBackRest;
 use ha::Lsn;
 use parking_lot::Mutex;
 use postgres::wal::SegmentSize;
@@ -92,7 +93,7 @@ impl<'a> WalFetcher<'a> {
     pub(super) async fn serve(&self) -> anyhow::Result<std::convert::Infallible> {
         let data = self.member.server.layout.data();
         let mut directory = &self.source.repository;
-        let mut reader = ReadAhead::new(directory, &data, self.size).await?;
+        let mut reader = self.open_reader(directory, &data).await?;
         loop {
             let mut stream = BufReader::new(self.listener.accept().await?.0);
             let mut request = String::new();
@@ -103,13 +104,19 @@ impl<'a> WalFetcher<'a> {
             if !std::ptr::eq(wanted, directory) && !self.plan.is_abandoned(file, self.size) {
                 reader.close().await;
                 directory = wanted;
-                reader = ReadAhead::new(directory, &data, self.size).await?;
+                reader = self.open_reader(directory, &data).await?;
             }
             self.is_fetching.store(true, Ordering::Relaxed);
             let is_fetched = self.fetch(&mut reader, file, &data.join(path)).await;
             self.is_fetching.store(false, Ordering::Relaxed);
             stream.write_all(if is_fetched { FETCHED } else { MISSING }.as_bytes()).await?;
         }
+    }
+
+    async fn open_reader(&self, directory: &PgBackRest, data: &Path) -> anyhow::Result<ReadAhead> {
+        let mut reader = ReadAhead::new(directory, data, self.size).await?;
+        reader.expect_end_at(self.plan.last_segment.as_deref());
+        Ok(reader)
     }
 
     async fn fetch(&self, reader: &mut ReadAhead, file: &str, to: &Path) -> bool {
