@@ -241,7 +241,7 @@ async fn what_was_archived_and_backed_up_is_restored() {
     std::fs::create_dir_all(&spooled).unwrap();
     copy.restore(&info.last_backup().unwrap().label, 1, &target, 2).await.unwrap();
     assert!(!spooled.exists(), "the restore has emptied another spool directory, which may not be writable");
-    assert!(copy.major_version().await.unwrap().is_some_and(|major| major >= 15));
+    assert!(copy.info().await.unwrap().major_version().is_some_and(|major| major >= 15));
     assert!(!copy.fetch("00000009.history", &target).await.unwrap(), "it was never archived");
     let refused = fixture.configure("two", &fixture.repository("another key"));
     assert!(refused.fetch("00000009.history", &target).await.is_err(), "unknown is not missing");
