@@ -162,6 +162,11 @@ impl InfoOutput {
 }
 
 impl Info {
+    /// The major version of PostgreSQL that the backups are of. `None` if the repository is empty.
+    pub fn major_version(&self) -> Option<u16> {
+        self.archive.last()?.id.split_once('-')?.0.parse().ok()
+    }
+
     /// Enough to list the archive of a directory that has had one major version, without asking the store.
     pub fn of_major(major: u16) -> Self {
         Self {

@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::path::Path;
 
 use crate::error::Error;
-use crate::repository::{LONG_TIMEOUT, PgBackRest, SHORT_TIMEOUT};
+use crate::repository::{LONG_TIMEOUT, PgBackRest};
 
 /// The exit code for a backup that is not in the history of the target timeline.
 const EXIT_OTHER_HISTORY: i32 = 58;
@@ -63,15 +63,5 @@ impl PgBackRest {
             Err(Error::Failed { code: Some(EXIT_NOT_FOUND), .. }) => Ok(false),
             other => other.map(|_| true),
         }
-    }
-
-    /// The major version of PostgreSQL that the backups are of. `None` if the repository is empty.
-    pub async fn major_version(&self) -> Result<Option<u16>, Error> {
-        let command = "info";
-        let answer = self.run_command(command, &["--output=json".into()], SHORT_TIMEOUT).await?;
-        let stanzas: serde_json::Value =
-            serde_json::from_slice(&answer).map_err(|source| Error::Answer { command, source })?;
-        let newest = stanzas[0]["db"].as_array().and_then(|databases| databases.last());
-        Ok(newest.and_then(|database| database["version"].as_str()?.parse().ok()))
     }
 }

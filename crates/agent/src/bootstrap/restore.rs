@@ -155,10 +155,9 @@ async fn copy_and_replay(
     member.act_progress.note("reading the repository", 0, None);
     let selected = Box::pin(selection::select(member, wanted, restore)).await.context(CORRECT_SOURCE)?;
     let Some(selected) = selected else { return Ok(None) };
-    let source = Box::pin(open_source(member, selected.repository, restore, &selected.uid))
+    let (source, info) = Box::pin(open_source(member, selected.repository, restore, &selected.uid))
         .await
         .context(CORRECT_SOURCE)?;
-    let info = source.info().await.context(CORRECT_SOURCE)?;
     let request = rehearsal::digest_request(restore, &selected.repository.name, &selected.uid);
     let pinned = Box::new(rehearsal::pin(restore, &request, &info));
     // Report a mistake in the target before waiting for the original.
@@ -224,7 +223,7 @@ async fn open_source<'a>(
     repository: &'a api::Repository,
     restore: &Restore,
     directory: &str,
-) -> anyhow::Result<Source<'a>> {
+) -> anyhow::Result<(Source<'a>, Info)> {
     let as_of = restore.repository_as_of.as_ref().map(|time| time.0);
     let mut source =
         Source::open(&member.backups, &member.act_progress, repository, directory, as_of).await?;
@@ -232,8 +231,8 @@ async fn open_source<'a>(
     let suffices = |info: &Info| {
         info.last_segment().is_none() || RestorePlan::new(info, restore, Timestamp::now()).is_ok()
     };
-    source.reach_back(suffices).await?;
-    Ok(source)
+    let info = source.reach_back(suffices).await?;
+    Ok((source, info))
 }
 
 /// Copies a backup and replays the archive on it. Leaves PostgreSQL running.

@@ -75,8 +75,9 @@ impl<'a> Source<'a> {
         })
     }
 
-    /// Adds the directories from before takeovers, the newest first, until [`Self::info`] `suffices`.
-    pub(crate) async fn reach_back(&mut self, suffices: impl Fn(&Info) -> bool) -> anyhow::Result<()> {
+    /// Adds the directories from before takeovers, the newest first, until [`Self::info`] `suffices`. Returns
+    /// that list.
+    pub(crate) async fn reach_back(&mut self, suffices: impl Fn(&Info) -> bool) -> anyhow::Result<Info> {
         let own = self.repository.info().await?;
         let root = open(self.context, self.spec, None, SUBDIRECTORY).await?.as_of(self.as_of);
         let mut lineage = Lineage::new(root, &self.cluster);
@@ -86,7 +87,7 @@ impl<'a> Source<'a> {
             let Some(previous) = previous else { break };
             self.earlier.insert(0, previous);
         }
-        Ok(())
+        Ok(self.with_earlier_backups(own))
     }
 
     /// The archive of the newest directory, with the backups of all.

@@ -21,7 +21,7 @@ pub(super) async fn check_source(
     restore: &Restore,
     major: Major,
 ) -> anyhow::Result<RestorePlan> {
-    let plan = ensure_same_version(source.repository.major_version().await?, major)
+    let plan = ensure_same_version(info.major_version(), major)
         .and_then(|()| RestorePlan::new(info, restore, Timestamp::now()).context(CORRECT_SOURCE));
     if let Err(error) = &plan
         && let Ok(Some(name)) = source.oldest_directory().read_name().await
