@@ -199,7 +199,7 @@ mod tests {
                 let step = Progress::Step(if is_new { checks.to_string() } else { "the same".to_owned() });
                 anyhow::Ok(if checks > 10 { Progress::Done("done".to_owned()) } else { step })
             };
-            poll(&ProgressBar::hidden(), check).await.unwrap();
+            poll(&ProgressBar::hidden(), || false, check).await.unwrap();
             let intervals = POLL_INTERVAL * least..=POLL_INTERVAL * most;
             assert!(intervals.contains(&start.elapsed()), "{is_new}: {:?}", start.elapsed());
         }
@@ -211,7 +211,7 @@ mod tests {
         let mut stall = StallWatch::default();
         let minutes = || start.elapsed().as_secs() / 60;
         let moves_for_an_hour = async || Ok(stall.check(Progress::Running(minutes().min(60).to_string())));
-        let end = poll(&ProgressBar::hidden(), moves_for_an_hour).await.unwrap();
+        let end = poll(&ProgressBar::hidden(), || false, moves_for_an_hour).await.unwrap();
         assert!(matches!(end, End::Left(Outcome::Unknown, _)), "{end:?}");
         assert_eq!(minutes(), 70);
     }
@@ -225,10 +225,28 @@ mod tests {
             _ => Ok(Progress::Done("done".into())),
         };
         assert_eq!(
-            poll(&ProgressBar::hidden(), slow).await.unwrap(),
+            poll(&ProgressBar::hidden(), || false, slow).await.unwrap(),
             End::Over(Outcome::Success, "done".into())
         );
-        let end = poll(&ProgressBar::hidden(), async || Ok(Progress::Unseen)).await.unwrap();
+        let end = poll(&ProgressBar::hidden(), || false, async || Ok(Progress::Unseen)).await.unwrap();
         assert!(matches!(end, End::Left(Outcome::Unknown, _)), "{end:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_end_of_an_urgent_wait_is_noticed_soon_and_a_long_one_is_polled_slowly() {
+        for (lasts, most_delay, most_checks) in [(3, 100, 70), (600, 500, 1400)] {
+            let (end, mut checks) = (Instant::now() + Duration::from_secs(lasts), 0);
+            let check = async || {
+                checks += 1;
+                let is_over = Instant::now() > end;
+                anyhow::Ok(if is_over {
+                    Progress::Done("done".to_owned())
+                } else {
+                    Progress::Running(String::new())
+                })
+            };
+            poll(&ProgressBar::hidden(), || true, check).await.unwrap();
+            assert!(end.elapsed() <= Duration::from_millis(most_delay) && checks <= most_checks, "{checks}");
+        }
     }
 }
