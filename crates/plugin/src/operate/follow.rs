@@ -17,6 +17,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// After a new step, the next is usually possible at once, and the cluster may be down meanwhile. The pause then doubles
 /// up to [`POLL_INTERVAL`].
 const PAUSE_AFTER_STEP: Duration = Duration::from_millis(25);
+/// While a cluster stays down until the plugin's next step, a pause takes one of this many parts of the wait so far,
+/// and at least [`URGENT_PAUSE`].
+const URGENT_PARTS: u32 = 50;
+const URGENT_PAUSE: Duration = Duration::from_millis(50);
 /// An operation may take any time. Only the time without an answer from the operator or the API server is limited.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(120);
 /// This is longer than any wait of the members, so they answer first if they can.
@@ -91,14 +95,16 @@ pub(super) async fn follow(
     check: impl AsyncFnMut() -> Result<Progress>,
 ) -> Result<Outcome> {
     let if_left = format!("{what} is not cancelled, and `kubectl matriarch status` shows how it goes on");
-    follow_or_advise(what, &if_left, waiting, check).await
+    follow_or_advise(what, &if_left, waiting, || false, check).await
 }
 
-/// Like [`follow`]. `if_left` says what becomes of the operation if the plugin stops waiting.
+/// Like [`follow`]. `if_left` says what becomes of the operation if the plugin stops waiting. `is_urgent` says
+/// whether a cluster stays down until the plugin's next step.
 pub(super) async fn follow_or_advise(
     what: &str,
     if_left: &str,
     waiting: Waiting,
+    is_urgent: impl Fn() -> bool,
     check: impl AsyncFnMut() -> Result<Progress>,
 ) -> Result<Outcome> {
     if waiting.no_wait {
@@ -108,7 +114,7 @@ pub(super) async fn follow_or_advise(
     let bar = ProgressBar::new(100).with_style(ProgressStyle::with_template("{spinner} {elapsed} {msg}")?);
     bar.enable_steady_tick(Duration::from_millis(120));
     let end = tokio::select! {
-        end = poll(&bar, check) => end,
+        end = poll(&bar, is_urgent, check) => end,
         () = tokio::time::sleep(waiting.timeout.unwrap_or(Duration::MAX)) => Ok(End::Left(Outcome::Unknown, "the time is up".into())),
         _ = tokio::signal::ctrl_c() => Ok(End::Left(Outcome::Interrupted, "interrupted".into())),
     };
@@ -130,8 +136,13 @@ enum End {
     Left(Outcome, String),
 }
 
-async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress>) -> Result<End> {
+async fn poll(
+    bar: &ProgressBar,
+    is_urgent: impl Fn() -> bool,
+    mut check: impl AsyncFnMut() -> Result<Progress>,
+) -> Result<End> {
     let (mut heard, mut shown, mut pause) = (Instant::now(), String::new(), POLL_INTERVAL);
+    let mut stepped_at = Instant::now();
     loop {
         let (text, is_heard) = match check().await {
             Ok(Progress::Done(text)) => return Ok(End::Over(Outcome::Success, text)),
@@ -150,7 +161,7 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
                     bar.set_message("");
                     bar.suspend(|| terminal::note(&text));
                     shown.clone_from(&text);
-                    pause = PAUSE_AFTER_STEP;
+                    (pause, stepped_at) = (PAUSE_AFTER_STEP, Instant::now());
                 }
                 (text, true)
             }
@@ -179,6 +190,9 @@ async fn poll(bar: &ProgressBar, mut check: impl AsyncFnMut() -> Result<Progress
                 bar.set_message(terminal::plain(&text));
             }
             shown = text;
+        }
+        if is_urgent() {
+            pause = pause.min(URGENT_PAUSE.max(stepped_at.elapsed() / URGENT_PARTS));
         }
         tokio::time::sleep(pause).await;
         pause = (pause * 2).min(POLL_INTERVAL);

@@ -19,6 +19,7 @@ mod stopping;
 mod volumes;
 mod warning;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -203,8 +204,11 @@ async fn advance_to_end(place: &Place, arguments: &cli::Restore) -> Result<Outco
     let if_left = format!("{what} goes on only when you repeat this command");
     let mut failing_since = None;
     let mut stop_watch = StallWatch::default();
-    follow_or_advise(&what, &if_left, arguments.operation.waiting, async || {
+    let is_down = AtomicBool::new(false);
+    let is_urgent = || is_down.load(Ordering::Relaxed);
+    follow_or_advise(&what, &if_left, arguments.operation.waiting, is_urgent, async || {
         let mut journal = place.journal().await?;
+        is_down.store(matches!(journal.state.stage, Stage::JudgeStop | Stage::Delete), Ordering::Relaxed);
         let mut before = journal.clone();
         let mut result = Box::pin(take_step(&mut journal)).await;
         if before.state.stage == Stage::JudgeStop {
