@@ -254,3 +254,24 @@ fn a_leader_names_its_successor_only_when_the_streams_have_had_time_to_return() 
         view.postgres = running_primary(&streams, Gate::Open);
     }
 }
+
+#[test]
+fn the_leader_of_an_ending_cluster_stops_as_soon_as_the_new_streams_are_there() {
+    let streams = [(1, 100), (2, 100)];
+    let changing = Primary { names: Names::Unknown, ..primary(&[], &streams, Gate::Open) };
+    let mut view = View { terminating: true, ..view(0, record(), Postgres::Primary(Box::new(changing))) };
+    for peer in [1, 2] {
+        hear(&mut view, Announcement { terminating: true, ..follower(peer) });
+    }
+    let mut memory = Memory::default();
+    let mut stops = |view: &View, millis_ago: u64| {
+        decide(&mut memory, view, Instant(NOW.0 - millis_ago * 1_000_000)).actions.contains(&STOP_FAST)
+    };
+    assert!(!stops(&view, 400));
+    // The first probe after the change may still show the streams that it ends.
+    for (millis_ago, streaming, expected) in [(300, 2, false), (200, 0, false), (100, 1, false), (0, 2, true)]
+    {
+        view.postgres = running_primary(&streams[..streaming], Gate::Open);
+        assert_eq!(stops(&view, millis_ago), expected, "{millis_ago}");
+    }
+}
