@@ -12,6 +12,7 @@ use api::{
     DeletionPolicy, PostgresCluster,
     names::{self, FINALIZER},
 };
+use futures::future::try_join_all;
 use k8s_openapi::api::{
     apps::v1::StatefulSet,
     coordination::v1::Lease,
@@ -85,9 +86,8 @@ fn names_of(objects: &[impl kube::Resource]) -> String {
 
 /// Deletes the objects that `deletionPolicy: Retain` would keep.
 async fn delete_retained_objects(calls: &Calls, namespace: &str, name: &str) -> Result<(), CallError> {
-    for claim in calls.list::<PersistentVolumeClaim>(namespace, &cluster_selector(name)).await? {
-        calls.delete(&claim, Deletion::SAME).await?;
-    }
+    let claims = calls.list::<PersistentVolumeClaim>(namespace, &cluster_selector(name)).await?;
+    try_join_all(claims.iter().map(|claim| calls.delete(claim, Deletion::SAME))).await?;
     // Delete the record only after the claims. In the opposite order, claims could be left without a record,
     // and the operator would report the record as lost.
     if let Some(lease) = calls.get::<Lease>(namespace, &names::lease(name)).await?
@@ -95,12 +95,8 @@ async fn delete_retained_objects(calls: &Calls, namespace: &str, name: &str) -> 
     {
         calls.delete(&lease, Deletion::SAME).await?;
     }
-    for secret in [names::ca_secret(name), names::superuser_secret(name), names::app_secret(name)] {
-        if let Some(secret) = calls.get::<Secret>(namespace, &secret).await?
-            && has_cluster_label(&secret, name)
-        {
-            calls.delete(&secret, Deletion::SAME).await?;
-        }
-    }
-    Ok(())
+    let secrets = [names::ca_secret(name), names::superuser_secret(name), names::app_secret(name)];
+    let secrets = try_join_all(secrets.iter().map(|secret| calls.get::<Secret>(namespace, secret))).await?;
+    let own = secrets.iter().flatten().filter(|secret| has_cluster_label(*secret, name));
+    try_join_all(own.map(|secret| calls.delete(secret, Deletion::SAME))).await.map(drop)
 }
