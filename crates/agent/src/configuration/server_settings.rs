@@ -325,6 +325,19 @@ mod tests {
     }
 
     #[test]
+    fn a_standby_rarely_calls_a_primary_that_is_stopped_for_an_upgrade() {
+        let converting: Change = |it| {
+            let attempt = ha::Upgrade { major: 18, system_identifier: 2, max_pause_millis: 1, run: None };
+            it.promise.last_record =
+                Some(Record { upgrade: Some(Box::new(attempt)), ..fixtures::record(1, 1) });
+        };
+        assert_ne!(wanted(converting), wanted(|_| {}));
+        let file = |change| rendered(None, &role(), change).protocol.render().unwrap();
+        assert!(file(converting).contains("wal_retrieve_retry_interval = '2s'"));
+        assert!(file(|_| {}).contains("wal_retrieve_retry_interval = '100ms'"));
+    }
+
+    #[test]
     fn a_start_a_certificate_and_a_secret_need_a_reload() {
         let changes: [Change; 3] = [
             |it| it.facts.run += 1,
