@@ -51,6 +51,11 @@ impl InputSources<'_> {
             || self.promise.last_record.as_ref().is_some_and(Record::is_standby_site)
     }
 
+    fn awaits_conversion(&self) -> bool {
+        self.facts.primary_started.is_none()
+            && self.promise.last_record.as_ref().is_some_and(|record| record.upgrade.is_some())
+    }
+
     /// Spare WAL files are harmless on a member that is never promoted, and on a primary that nobody will rewind to.
     fn recycles_wal(&self) -> bool {
         let electable = self.settings.members.values().filter(|plan| plan.electable).count();
@@ -69,6 +74,7 @@ impl InputSources<'_> {
 
 /// If any of these values changes, the server needs a reload.
 #[derive(Debug, Clone, PartialEq)]
+#[allow(clippy::struct_excessive_bools, reason = "each is a setting of its own")]
 pub(crate) struct ConfigInputs {
     /// A counter that changes at each start and stop of PostgreSQL.
     pub(crate) run: u64,
@@ -83,6 +89,7 @@ pub(crate) struct ConfigInputs {
     timeouts: TimeoutsFor,
     /// Whether the agent puts the WAL into `pg_wal`, as for a shadow and at a standby site.
     is_fed: bool,
+    awaits_conversion: bool,
     recycles_wal: bool,
     requires_tls_13: bool,
     site_archive_timeout: Option<Duration>,
@@ -103,6 +110,7 @@ impl ConfigInputs {
             logical_mode: sources.wanted_logical_mode,
             timeouts: sources.replication_timeouts(),
             is_fed: sources.is_fed(),
+            awaits_conversion: sources.awaits_conversion(),
             recycles_wal: sources.recycles_wal(),
             requires_tls_13: settings.requires_tls_13,
             site_archive_timeout: settings.site.as_ref().map(|site| site.archive_timeout.as_std()),
@@ -190,6 +198,7 @@ fn render_protocol(inputs: &ConfigInputs, role: &RoleSettings, pod: &PodSettings
         protocol.archive.clone_from(&pod.archive);
     }
     protocol.has_outgoing_gate = true;
+    protocol.awaits_conversion = inputs.awaits_conversion;
     protocol.recycles_wal = inputs.recycles_wal;
     protocol.is_fed = role.upstream.is_none() && inputs.is_fed;
     if let Some(timeout) = inputs.site_archive_timeout {

@@ -99,6 +99,8 @@ pub struct Protocol {
     pub archive: ArchiveMode,
     /// Whether the agent puts this server's WAL into `pg_wal`, and wakes replay when there is more.
     pub is_fed: bool,
+    /// Whether this is a standby whose primary stops for a major upgrade.
+    pub awaits_conversion: bool,
     /// Whether old WAL files may be kept for reuse, if the user allows that. A promotion removes such spare files one
     /// by one, and `pg_rewind` copies them.
     pub recycles_wal: bool,
@@ -134,6 +136,7 @@ impl Protocol {
             has_outgoing_gate: false,
             archive: ArchiveMode::Off,
             is_fed: false,
+            awaits_conversion: false,
             recycles_wal: true,
             archive_timeout_seconds: 60,
             floors: BTreeMap::new(),
@@ -141,9 +144,10 @@ impl Protocol {
     }
 
     /// Each retry starts a walreceiver process. During a failover, those of a reporting member would take
-    /// processor time from the election. A server that is fed would log each retry.
+    /// processor time from the election, and during an upgrade, all would take it from the conversion. A server
+    /// that is fed would log each retry.
     fn retry_interval(&self) -> &'static str {
-        match (self.is_fed, self.passive) {
+        match (self.is_fed, self.passive || self.awaits_conversion) {
             (true, _) => "1min",
             (false, true) => "2s",
             (false, false) => "100ms",
