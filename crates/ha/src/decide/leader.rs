@@ -83,11 +83,12 @@ fn is_changing_names(ctx: &mut DecisionContext<'_>, primary: &Primary) -> bool {
     let until = if newest.is_some_and(|it| primary.names != lone_commits::wanted_names(ctx, primary, it)) {
         ctx.memory.names_settle_at = None;
         ctx.memory.changes_names_since.get_or_insert(now).after(NAMES_PATIENCE)
-    } else if let Some(since) = ctx.memory.changes_names_since {
+    } else if ctx.memory.changes_names_since.is_some() {
         let settled = *ctx.memory.names_settle_at.get_or_insert(now.after(NAMES_SETTLING));
         ctx.memory.changes_names_since.take_if(|_| now >= settled);
+        let changed_at = Some(settled.before(NAMES_SETTLING));
         let streams_anew = |member: &MemberId| {
-            ctx.memory.standbys.get(&member.incarnation).and_then(|it| it.streaming_since) > Some(since)
+            ctx.memory.standbys.get(&member.incarnation).and_then(|it| it.streaming_since) > changed_at
         };
         // Without a successor, only the streams matter, and not what their agents have seen.
         if ctx.view.is_cluster_ending() && newest.is_some_and(|it| it.members.iter().all(streams_anew)) {

@@ -267,6 +267,14 @@ fn the_leader_of_an_ending_cluster_stops_as_soon_as_the_new_streams_are_there() 
     let mut stops = |view: &View, millis_ago: u64| {
         decide(&mut memory, view, Instant(NOW.0 - millis_ago * 1_000_000)).actions.contains(&STOP_FAST)
     };
+    assert!(!stops(&view, 700));
+    // A second change ends the streams that have returned after the first.
+    for (millis_ago, streaming) in [(600, 0), (500, 1)] {
+        view.postgres = running_primary(&streams[..streaming], Gate::Open);
+        assert!(!stops(&view, millis_ago));
+    }
+    let changing = Primary { names: Names::Unknown, ..primary(&[], &streams, Gate::Open) };
+    view.postgres = Postgres::Primary(Box::new(changing));
     assert!(!stops(&view, 400));
     // The first probe after the change may still show the streams that it ends.
     for (millis_ago, streaming, expected) in [(300, 2, false), (200, 0, false), (100, 1, false), (0, 2, true)]
