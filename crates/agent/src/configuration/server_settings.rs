@@ -51,8 +51,10 @@ impl InputSources<'_> {
             || self.promise.last_record.as_ref().is_some_and(Record::is_standby_site)
     }
 
+    /// A passive member always retries slowly, so it needs no reload.
     fn awaits_conversion(&self) -> bool {
-        self.facts.primary_started.is_none()
+        !self.config.is_passive()
+            && self.facts.primary_started.is_none()
             && self.promise.last_record.as_ref().is_some_and(|record| record.upgrade.is_some())
     }
 

@@ -6,6 +6,7 @@
 use anyhow::{Context as _, ensure};
 use ha::{AttemptStep, Position, Upstream};
 use postgres::command::controldata::ClusterState;
+use postgres::replication::spool::replay;
 use postgres::upgrade::{self, Converter};
 
 use super::{UpgradeContext, check, continuity, pause_clock, timed};
@@ -75,6 +76,8 @@ async fn convert_and_pack(
 /// Proves that this standby's files are those of the leader at its shutdown checkpoint.
 pub(crate) async fn prove(context: &UpgradeContext, system: u64, checkpoint: Position) -> anyhow::Result<()> {
     let step = async {
+        // Replay may sleep between two calls of the primary, with WAL that it has not read (P8).
+        replay::wake(&context.server.layout, &context.config.cluster).await?;
         let proof = upgrade::prove(&context.server.layout, checkpoint).await?;
         context.upgrade.results.lock().proof = Some(proof);
         Ok(AttemptStep::Proven { checkpoint })

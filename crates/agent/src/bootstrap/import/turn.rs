@@ -108,7 +108,7 @@ pub(super) async fn publish(context: &BootstrapContext) {
         match try_publish(context).await {
             Some(Publication::Stored) => return,
             Some(Publication::Conflict) => {
-                tokio::time::sleep(std::mem::replace(&mut pause, MIN_WRITE_INTERVAL)).await
+                tokio::time::sleep(std::mem::replace(&mut pause, MIN_WRITE_INTERVAL)).await;
             }
             Some(Publication::TurnLost) | None => tokio::time::sleep(POLL_INTERVAL).await,
         }
