@@ -1,6 +1,5 @@
 //! Copies the files of a backup into a new data directory, and measures the progress.
 
-use std::convert::Infallible;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +9,6 @@ use anyhow::Context as _;
 use backup::{BackupInfo, PgBackRest};
 use postgres::command::stall::{Sample, pause_after, run_unless_stalled};
 use postgres::files::off_thread;
-use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::Instant;
 
 use crate::configuration::memory_limit::read_container_limits;
@@ -21,9 +19,6 @@ const STALL_TIMEOUT: Duration = Duration::from_secs(600);
 const MIN_COMPARE_RATE: u64 = 10 << 20;
 const MIN_MEASURE_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_MEASURE_INTERVAL: Duration = Duration::from_secs(300);
-/// A file is flushed during its copy if it has this length, and was written within [`GROWING_WITHIN`].
-const MIN_FLUSHED_BYTES: u64 = 32 << 20;
-const GROWING_WITHIN: Duration = Duration::from_secs(2);
 
 pub(crate) struct BackupCopy<'a> {
     directory: PathBuf,
@@ -72,25 +67,18 @@ impl<'a> BackupCopy<'a> {
             ended = run_unless_stalled(copying, || Sample { position: Some(copied()), patience }) => {
                 Ok(ended.context("copying the backup has stalled")??)
             }
-            Err(error) = self.keep_measuring_and_flushing() => Err(error),
+            error = self.keep_measuring() => Err(error),
         }
     }
 
     /// Measures the directory itself, because the free space of a shared disk also changes for other reasons.
-    ///
-    /// pgBackRest flushes a file only when it is complete, and downloads nothing meanwhile. The earlier flushes
-    /// let the disk work during the download.
-    async fn keep_measuring_and_flushing(&self) -> anyhow::Result<Infallible> {
-        let mut flush: Option<JoinHandle<anyhow::Result<()>>> = None;
+    async fn keep_measuring(&self) -> anyhow::Error {
         loop {
             let began = Instant::now();
-            let (bytes, growing) = measure_with_growing(self.directory.clone()).await?;
-            if let Some(ended) = flush.take_if(|it| it.is_finished()) {
-                ended.await??;
-            }
-            if flush.is_none() {
-                flush = Some(spawn_blocking(move || flush_files(&growing)));
-            }
+            let bytes = match measure(self.directory.clone()).await {
+                Ok(bytes) => bytes,
+                Err(error) => return error,
+            };
             self.copied.store(bytes, Ordering::Relaxed);
             self.progress.note(self.what, bytes, Some(self.backup.info.size));
             tokio::time::sleep(pause_after(began.elapsed(), MIN_MEASURE_INTERVAL..=MAX_MEASURE_INTERVAL))
@@ -108,66 +96,17 @@ pub(crate) fn restore_processes(chosen: Option<u16>) -> usize {
 
 /// The bytes that the files below `directory` take on the volume.
 pub(crate) async fn measure(directory: PathBuf) -> anyhow::Result<u64> {
-    Ok(measure_with_growing(directory).await?.0)
-}
-
-/// Also returns the large files that are being written.
-async fn measure_with_growing(directory: PathBuf) -> anyhow::Result<(u64, Vec<PathBuf>)> {
-    let mut growing = Vec::new();
-    Ok(spawn_blocking(move || (allocated_bytes(&directory, &mut growing), growing)).await?)
+    Ok(tokio::task::spawn_blocking(move || allocated_bytes(&directory)).await?)
 }
 
 /// Counts blocks, because pgBackRest gives each file its final length before it writes the content.
 #[allow(clippy::disallowed_methods, reason = "on another thread")]
-fn allocated_bytes(directory: &Path, growing: &mut Vec<PathBuf>) -> u64 {
+fn allocated_bytes(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let size = |entry: std::fs::DirEntry| match entry.metadata() {
-        Ok(found) if found.is_dir() => allocated_bytes(&entry.path(), growing),
-        Ok(found) => {
-            // pgBackRest gives a complete file the time that it had in the backup.
-            let is_recent =
-                |time: std::time::SystemTime| time.elapsed().is_ok_and(|age| age < GROWING_WITHIN);
-            if found.len() >= MIN_FLUSHED_BYTES && found.modified().is_ok_and(is_recent) {
-                growing.push(entry.path());
-            }
-            found.blocks() * 512
-        }
+        Ok(found) if found.is_dir() => allocated_bytes(&entry.path()),
+        Ok(found) => found.blocks() * 512,
         Err(_) => 0,
     };
     entries.map(size).sum()
-}
-
-/// pgBackRest still learns of a failed write, because Linux reports it to every descriptor that was open then.
-#[allow(clippy::disallowed_methods, reason = "on another thread")]
-fn flush_files(files: &[PathBuf]) -> anyhow::Result<()> {
-    for path in files {
-        // A resumed copy removes the files that the backup lacks.
-        let Ok(file) = std::fs::File::open(path) else { continue };
-        file.sync_data().with_context(|| format!("flushing {}", path.display()))?;
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_large_files_that_are_being_written_are_flushed() {
-        let directory = tempfile::tempdir().unwrap();
-        let create = |name: &str, bytes, modified| {
-            let file = std::fs::File::create(directory.path().join(name)).unwrap();
-            file.set_len(bytes).unwrap();
-            file.set_modified(modified).unwrap();
-        };
-        let now = std::time::SystemTime::now();
-        create("small", 8192, now);
-        create("complete", MIN_FLUSHED_BYTES, now - Duration::from_secs(60));
-        create("growing", MIN_FLUSHED_BYTES, now);
-        let mut growing = Vec::new();
-        allocated_bytes(directory.path(), &mut growing);
-        assert_eq!(growing, [directory.path().join("growing")]);
-        growing.push(directory.path().join("removed"));
-        flush_files(&growing).unwrap();
-    }
 }
