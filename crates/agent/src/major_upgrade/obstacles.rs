@@ -10,16 +10,21 @@ use super::UpgradeContext;
 use crate::member::Member;
 use crate::peers::peer_presence::is_present;
 
-/// What the stop, the standbys' linking, the commit and the start add to `pg_upgrade` on an idle machine.
+/// What the stop, the standbys' steps, the commit and the start add to `pg_upgrade` of a small catalog on an idle machine.
 const OVERHEAD: Duration = Duration::from_secs(5);
 /// On a busy machine these steps slow down as `initdb` does, which otherwise takes about a second.
 const OVERHEAD_IN_INITDBS: u32 = 5;
+/// About what the trial of an empty cluster takes.
+const EMPTY_TRIAL_IN_INITDBS: u32 = 3;
 /// An assumed rate for files that are copied, flushed, packed, sent and unpacked, one after the other.
 const COPIED_BYTES_PER_MILLI: u64 = 50_000;
 
 /// The part of the pause that `maxPause` limits.
 fn estimate_conversion(trial: &Trial) -> Option<Duration> {
-    Some(trial.duration? + Duration::from_millis(trial.transaction_bytes / COPIED_BYTES_PER_MILLI) + OVERHEAD)
+    // The trial links no files. On the leader and then on the standbys, that takes half as long as the definitions.
+    let linking = trial.duration?.saturating_sub(trial.initdb_duration * EMPTY_TRIAL_IN_INITDBS) / 2;
+    let copying = Duration::from_millis(trial.transaction_bytes / COPIED_BYTES_PER_MILLI);
+    Some(trial.duration? + linking + copying + OVERHEAD)
 }
 
 pub(super) fn estimate_pause(trial: &Trial) -> Option<Duration> {
@@ -211,9 +216,9 @@ mod tests {
             let trial = Trial { duration, transaction_bytes, initdb_duration, ..Trial::default() };
             [estimate_conversion(&trial), estimate_pause(&trial)].map(|it| it.unwrap().as_secs())
         };
-        assert_eq!(estimates(1, 0), [15, 15]);
+        assert_eq!(estimates(1, 0), [18, 18]);
         assert_eq!(estimates(4, 0), [15, 30]);
-        assert_eq!(estimates(1, 2_000_000_000), [55, 55]);
+        assert_eq!(estimates(1, 2_000_000_000), [58, 58]);
     }
 
     #[test]
