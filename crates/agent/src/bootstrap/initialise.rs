@@ -23,7 +23,6 @@ use crate::member::Member;
 
 /// initdb usually takes seconds, but may need minutes on a slow disk.
 const INITDB_TIMEOUT: Duration = Duration::from_secs(600);
-const INITDB_REMEDY: &str = "correct spec.bootstrap.init";
 
 /// Creates the first data directory on an empty volume. Before writing any file, marks the directory as
 /// `Unrecorded` (not part of the cluster yet) in the promise. Adds the system identifier to the promise once
@@ -155,30 +154,15 @@ pub(super) async fn remove_unrecorded_data(layout: &Layout) -> anyhow::Result<()
     Ok(())
 }
 
-async fn run_initdb(member: &Member, init: &Init, binaries: &Binaries) -> anyhow::Result<()> {
-    initdb_for(init)?.run(binaries, &member.server.layout, INITDB_TIMEOUT).await.context(INITDB_REMEDY)
-}
-
-/// The caller must flush the volume before the promise gets the system identifier.
-pub(super) async fn run_initdb_without_flush(
-    member: &Member,
-    init: &Init,
-    binaries: &Binaries,
-) -> anyhow::Result<()> {
-    initdb_for(init)?
-        .run_without_flush(binaries, &member.server.layout, INITDB_TIMEOUT)
-        .await
-        .context(INITDB_REMEDY)
-}
-
-fn initdb_for(init: &Init) -> anyhow::Result<Initdb> {
-    Ok(Initdb {
+pub(super) async fn run_initdb(member: &Member, init: &Init, binaries: &Binaries) -> anyhow::Result<()> {
+    let initdb = Initdb {
         encoding: init.encoding.clone(),
         locale: init.locale.clone(),
         provider: locale_provider(init),
         data_checksums: init.data_checksums,
         wal_segment_mib: Some(u16::try_from(init.wal_segment_size.as_bytes() >> 20)?),
-    })
+    };
+    initdb.run(binaries, &member.server.layout, INITDB_TIMEOUT).await.context("correct spec.bootstrap.init")
 }
 
 fn locale_provider(init: &Init) -> LocaleProvider {

@@ -75,27 +75,6 @@ impl Initdb {
         layout: &Layout,
         timeout: Duration,
     ) -> Result<(), InitdbError> {
-        self.create_directory(binaries, layout, timeout, true).await
-    }
-
-    /// Like [`Self::run`], but a loss of power can damage any file except `PG_VERSION`. So the caller must flush
-    /// the volume before it relies on the directory.
-    pub async fn run_without_flush(
-        &self,
-        binaries: &Binaries,
-        layout: &Layout,
-        timeout: Duration,
-    ) -> Result<(), InitdbError> {
-        self.create_directory(binaries, layout, timeout, false).await
-    }
-
-    async fn create_directory(
-        &self,
-        binaries: &Binaries,
-        layout: &Layout,
-        timeout: Duration,
-        flushes: bool,
-    ) -> Result<(), InitdbError> {
         if crate::files::off_thread::exists(layout.data()).await {
             return Err(InitdbError::Exists);
         }
@@ -110,14 +89,9 @@ impl Initdb {
         crate::files::off_thread::remove_tree(fresh.clone()).await?;
         let program = PgProgram::new(binaries.program("initdb")).option("-D", &fresh).like_server();
         let program = self.arguments(binaries.major()).into_iter().fold(program, PgProgram::arg);
-        let program = if flushes { program } else { program.arg("--no-sync") };
         program.run(timeout, |line| tracing::debug!(line, "initdb")).await?;
-        let (target, version) = (layout.data(), format!("{}\n", binaries.major().0));
+        let target = layout.data();
         durable::run_off_thread(&fresh.clone(), move || {
-            if !flushes {
-                // An agent chooses its programs by this file, also those that replace a damaged directory.
-                durable::write(&fresh.join("PG_VERSION"), version.as_bytes(), 0o600)?;
-            }
             settings::keep_initdb_choices(&fresh)?;
             durable::rename(&fresh, &target)
         })

@@ -7,10 +7,9 @@ use std::time::Duration;
 
 use anyhow::ensure;
 use api::{Import, Init, MemberSettings};
-use import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, ImportStep, ImportedDatabase};
+use import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, ImportedDatabase};
 use postgres::Layout;
 use postgres::files::binaries::Binaries;
-use postgres::files::off_thread;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -51,7 +50,7 @@ pub(super) async fn run_attempt(
         let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         tracing::info!(step, millis, "a step of the import has ended");
     };
-    initialise::run_initdb_without_flush(context, &settings.init, binaries).await?;
+    initialise::run_initdb(context, &settings.init, binaries).await?;
     log_end("initdb");
     // A mistake in `spec.postgres` must show before the copy, whose parameters could hide it.
     first_start::start_with_spec(context, binaries).await?;
@@ -92,30 +91,14 @@ async fn run_plan(
     note: impl Fn(ImportProgress),
 ) -> anyhow::Result<ImportReport> {
     let (sender, mut reports) = mpsc::unbounded_channel();
-    let (flush, mut flush_requests) = mpsc::channel(1);
-    let data = layout.data();
     let copying = async move { plan.run(&binaries, &layout, &|progress| drop(sender.send(progress))).await };
-    let noting = async move {
+    let noting = async {
         while let Some(progress) = reports.recv().await {
-            // These steps mostly compute, so the disk can meanwhile write what the step before has made.
-            if matches!(progress.step, ImportStep::Indexes | ImportStep::Analysis) {
-                let _ = flush.try_send(());
-            }
             note(progress);
         }
     };
-    let copying = async {
-        let (copied, ()) = tokio::join!(own_thread::run(Box::pin(copying)), noting);
-        anyhow::Ok(copied??)
-    };
-    // A kept copy must await each flush: the kernel reports a failed write once, so the last flush would miss it.
-    let flushing = async move {
-        while flush_requests.recv().await.is_some() {
-            off_thread::sync_file_system(data.clone()).await?;
-        }
-        anyhow::Ok(())
-    };
-    Ok(tokio::try_join!(Box::pin(copying), flushing)?.0)
+    let (copied, ()) = tokio::join!(own_thread::run(Box::pin(copying)), noting);
+    Ok(copied??)
 }
 
 fn plan(source: ForeignServer, import: &Import, init: &Init) -> ImportPlan {
