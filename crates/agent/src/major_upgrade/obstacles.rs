@@ -21,7 +21,7 @@ const COPIED_BYTES_PER_MILLI: u64 = 50_000;
 
 /// The part of the pause that `maxPause` limits.
 fn estimate_conversion(trial: &Trial) -> Option<Duration> {
-    // The trial links no files. On the leader and then on the standbys, that takes half as long as the definitions.
+    // The trial links no files. On the leader and the standbys, that takes about half as long as the definitions.
     let linking = trial.duration?.saturating_sub(trial.initdb_duration * EMPTY_TRIAL_IN_INITDBS) / 2;
     let copying = Duration::from_millis(trial.transaction_bytes / COPIED_BYTES_PER_MILLI);
     Some(trial.duration? + linking + copying + OVERHEAD)

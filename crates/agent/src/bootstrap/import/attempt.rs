@@ -11,7 +11,6 @@ use import::{ForeignServer, ImportPlan, ImportProgress, ImportReport, ImportedDa
 use postgres::Layout;
 use postgres::files::binaries::Binaries;
 use tokio::sync::mpsc;
-use tokio::time::Instant;
 
 use super::credentials::{CredentialFiles, PUBLIC_AUTHORITIES, SourceCredentials};
 use super::{POLL_INTERVAL, late_writes, loading_server, own_thread, report, retries};
@@ -44,19 +43,10 @@ pub(super) async fn run_attempt(
     objects: &NamedObjects,
     binaries: &Binaries,
 ) -> anyhow::Result<()> {
-    let mut began = Instant::now();
-    let mut log_end = |step: &str| {
-        let took = std::mem::replace(&mut began, Instant::now()).elapsed();
-        let millis = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
-        tracing::info!(step, millis, "a step of the import has ended");
-    };
     initialise::run_initdb(context, &settings.init, binaries).await?;
-    log_end("initdb");
     // A mistake in `spec.postgres` must show before the copy, whose parameters could hide it.
     first_start::start_with_spec(context, binaries).await?;
-    log_end("first start");
     loading_server::restart_for_load(context, binaries, import.jobs).await?;
-    log_end("restart for the load");
     let copied = {
         let files = CredentialFiles { memory: &context.config.places.tls };
         let source = objects.credentials.install(&files, import)?;
@@ -68,16 +58,12 @@ pub(super) async fn run_attempt(
             failed = follow_credentials(context, import, &files, objects.credentials.clone()) => match failed? {},
         }
     };
-    log_end("check and copy");
     loading_server::stop_and_flush(context, binaries).await?;
-    log_end("stop and flush");
     let source = import.source(&settings.init);
     late_writes::wait_until_accepted(context, &settings, source.clone(), &copied).await?;
     let attempt = start_with_newest_spec(context, binaries).await?;
-    log_end("start with the spec");
     first_start::provision_and_stop(context, &attempt, NewData::Imported(&attempt.sql)).await?;
     loading_server::ensure_stopped_cleanly(&context.server, binaries).await?;
-    log_end("provision and stop");
     context.import.send_modify(|status| report::add_summary(status, source, copied));
     Ok(())
 }
